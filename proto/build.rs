@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 const ETCD: &str = "proto/etcd";
 const ETCD_FILES: &[&str] = &["rpc", "v3lock", "v3election", "health"];
-/// Packages with a proto3 JSON form, for the gateway.
+/// The protobuf packages for which the proto3 JSON mapping is generated, for etcd's JSON gateway.
 const JSON: &[&str] = &[
     ".authpb",
     ".mvccpb",

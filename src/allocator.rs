@@ -65,8 +65,8 @@ unsafe impl GlobalAlloc for BySize {
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Periodically returns freed memory to the system. Both allocators release pages only while they are busy, and would otherwise keep those
-/// of the last load.
+/// Starts a thread that periodically returns freed memory to the system. mimalloc and glibc release pages only while they are being called,
+/// so an idle process would otherwise keep the memory of its last load.
 #[expect(clippy::disallowed_methods, reason = "a timer on a thread of its own")]
 pub fn trim_periodically() {
     let thread = std::thread::Builder::new().name("memory-trim".into());
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reallocation_between_the_two_allocators_keeps_the_content() {
+    fn reallocating_a_block_across_the_size_boundary_of_the_two_allocators_keeps_its_content() {
         let (first, last) = GLIBC_SIZES.into_inner();
         let sizes = [first - 1, first, last, last + 1];
         for from in sizes {

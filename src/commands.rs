@@ -1,4 +1,5 @@
-//! Runs each command: from a file here if it needs wiring, or else directly in the crate that implements it.
+//! Dispatches each command of the CLI. A command that must wire several components together has a submodule here. The others are passed
+//! directly to the crate that implements them.
 
 mod agent;
 mod certificate;

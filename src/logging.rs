@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::cli::{LogArgs, LogFormat};
 
-/// Modules that have moved to other crates: the path that a filter may still name, and the present one.
+/// The modules that have moved to other crates, each as its former path, which a log filter may still name, and its current path.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
     ("xebec::cli::etcd_line", "flag_sources::etcd::line"),
@@ -76,7 +76,8 @@ pub fn init(args: &LogArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the log filter with an added directive for each moved module that it covers under the module's former path.
+/// Returns the log filter, extended so that it still works for modules that have moved. For each directive that covers a module under its
+/// former path, it adds the same directive for the module's current path.
 fn with_moved_modules(filter: &str) -> String {
     let parts = filter
         .split(',')
@@ -98,7 +99,8 @@ fn with_moved_modules(filter: &str) -> String {
     added + filter
 }
 
-/// A writer to standard error that removes the Kubernetes client's debug text. The subscriber writes each line with one call.
+/// A writer to standard error that removes the Kubernetes client's `Debug` output from log lines. The tracing subscriber passes each line
+/// in a single call.
 struct Stderr;
 
 impl Write for Stderr {

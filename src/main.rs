@@ -1,4 +1,4 @@
-//! The `xebec` binary: parses flags, connects the parts, starts and stops the process. No rule of the domain is here.
+//! The `xebec` binary: it parses flags, wires the components together, and starts and stops the process. It contains no domain logic.
 
 mod allocator;
 mod cli;

@@ -32,7 +32,8 @@ pub fn group_id(name: &str) -> Option<u32> {
     }
 }
 
-/// The addresses that the host's own resolver finds, if it has modules that this binary lacks.
+/// Resolves the host name `name` with the host's `getent`, and returns its addresses. Returns no addresses unless the host uses NSS modules
+/// that this binary lacks.
 fn host_addresses(name: &str) -> Vec<String> {
     addresses(&getent("hosts", "ahosts", name).unwrap_or_default())
 }

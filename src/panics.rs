@@ -1,4 +1,5 @@
-//! Tasks and requests survive their panics, so this hook makes each one visible: in the log, in a metric, and to the tests.
+//! The panic hook. A panic in a task or a request does not end the process, so the hook makes each panic visible: in the log, in a metric,
+//! and to the tests.
 
 use std::any::Any;
 use std::fs::File;

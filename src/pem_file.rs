@@ -1,4 +1,5 @@
-//! Certificates and keys that flags name, checked before a TLS library sees them: its errors name neither flag nor file.
+//! Reads the certificates and keys that command-line flags name, and validates them before the TLS library sees them, because that
+//! library's errors name neither the flag nor the file.
 
 use std::path::Path;
 

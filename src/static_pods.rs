@@ -1,5 +1,5 @@
-//! Reads the manifest of a static pod by the API server's own rules of decoding, defaulting and validation. The agent gets this as a
-//! function: it knows no control plane.
+//! Reads the manifest of a static pod with the API server's own decoding, defaulting and validation. The node agent receives this as a
+//! callback, because it does not depend on the control plane.
 //!
 //! Upstream: `pkg/kubelet/config/common.go`.
 

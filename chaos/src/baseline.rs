@@ -85,8 +85,9 @@ fn on_machine(cluster: &Cluster) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// Records what currently exists outside the nodes' disks as allowed to remain. This is called before the first pod, and after a power cut,
-/// when the node has forgotten its newest pods but the host's kernel has not.
+/// Adds what currently exists on the machine, outside the nodes' disks, to the baseline, so that it is not reported as left over later.
+/// This is called before the first pod starts, and after a simulated power loss, when the node has forgotten its newest pods but the host's
+/// kernel has not.
 pub fn record(cluster: &Cluster) -> Result<()> {
     let mut file = File::options()
         .create(true)
@@ -117,7 +118,8 @@ pub fn is_restored(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Disks, files and a process of the host, in a folder that pods mount.
+/// Mounted disks, files and a process that belong to the host, in a folder that pods mount. The test checks that the agent's cleanup leaves
+/// them intact.
 pub struct HostProperty {
     pub folder: PathBuf,
     disks: Vec<PathBuf>,
@@ -139,7 +141,7 @@ impl HostProperty {
         Ok(property)
     }
 
-    /// Adds a host disk while pods run. The disk also appears in the pods' mounts.
+    /// Mounts a tmpfs on the host while pods run, to simulate a new disk. The new mount also propagates into the pods' mounts.
     pub fn add_disk(&mut self) -> Result<()> {
         let disk = self
             .folder

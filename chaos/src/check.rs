@@ -32,7 +32,7 @@ pub struct Verdict {
     /// The number of items that the checker examined.
     pub looked_at: usize,
     pub violations: Vec<String>,
-    /// The number of objects that the checker could not decide within its limits.
+    /// The number of objects for which the checker reached its limits before it could decide whether their history is valid.
     pub undecided: usize,
 }
 
@@ -131,7 +131,8 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ),
 ];
 
-/// The checkers for runs against the Kubernetes API. They need nothing of the store but resourceVersions.
+/// The checkers for test runs against the Kubernetes API, each with its name, the property that it checks, and its function. They rely only
+/// on resourceVersions, and need no other information from the store.
 const OF_CLUSTERS: &[(&str, &str, Check)] = &[
     (
         "linearizable",
@@ -160,7 +161,8 @@ const OF_CLUSTERS: &[(&str, &str, Check)] = &[
     ),
 ];
 
-/// The checkers for runs with real nodes, in which databases log what they do with their volumes.
+/// The checkers for runs with real nodes, each with its name and a description of the property that it checks. In those runs, database pods
+/// log what they do with their volumes.
 const OF_NODES: &[(&str, &str, Check)] = &[
     (
         "volumes",

@@ -113,9 +113,9 @@ pub enum Kind {
     Restore,
     /// A node's link goes down and up repeatedly, and finally stays down.
     LinkFlap,
-    /// The holder of a load balancer's address is cut off from the masters only, during a rollout.
+    /// During a rollout, the node that holds a load balancer's address is cut off from the masters, but not from other machines.
     NodeIsolate,
-    /// All masters are down for longer than an address takes to move.
+    /// All masters are down for longer than a load balancer address takes to fail over to another node.
     MastersDown,
     /// Two nodes have a second interface for pod traffic, joined by a direct cable. That interface goes down on the node that holds the
     /// load balancer's address.
@@ -123,7 +123,7 @@ pub enum Kind {
     /// The node that holds the load balancer's address is switched off, so that the other end of its direct cable for pod traffic has no
     /// carrier.
     CablePeerOff,
-    /// A node loses all routes that its network manager did not make.
+    /// A node's main routing table is flushed. Only the routes that the host's own network configuration sets up are restored.
     FlushRoutes,
     /// A node's nftables are flushed, and forwarding is turned off.
     FlushRules,
@@ -133,7 +133,7 @@ pub enum Kind {
     KillDns,
     /// kill -9 of a node's containerd.
     KillContainerd,
-    /// SIGSTOP of a node's containerd, and no SIGCONT.
+    /// A node's containerd is paused with SIGSTOP, and the fault never resumes it with SIGCONT.
     PauseContainerd,
     /// Another file takes the place of a node's containerd binary.
     ReplaceContainerd,
@@ -151,13 +151,13 @@ pub enum Kind {
     HogLayer,
     /// A pod fills the disk with its log.
     HogLogs,
-    /// A pod takes all inodes.
+    /// A pod uses up all free inodes.
     HogInodes,
     /// Unused images fill the disk.
     HogImages,
     /// A pod takes all memory.
     HogMemory,
-    /// A pod takes all process ids.
+    /// A pod uses up all available process IDs.
     HogPids,
     /// One master misses writes, and then the other master is killed, so that the witness is the only survivor that has those writes.
     WitnessAhead,

@@ -1,7 +1,6 @@
 //! The format of a run's history: the calls that were made and what was observed. Workloads write it, and checkers read it.
 //!
-//! Times are nanoseconds on the run's single monotonic clock.
-//! Must not know how calls are made or checked.
+//! Times are nanoseconds on the run's single monotonic clock. This module must not know how calls are made or checked.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,7 +21,7 @@ pub enum Space {
     Register,
     /// Keys that hold comma-separated numbers, which are appended by compare-and-swap.
     List,
-    /// Two keys that are only written together.
+    /// A key space of two keys that are always written together.
     Pair,
     /// Keys that are attached to a lease.
     Lease,
@@ -53,7 +52,8 @@ impl Space {
     }
 }
 
-/// A key of the workload. Keys with the same space and number form one object, and `slot` distinguishes them.
+/// A store key that the test workload uses. Keys with the same `space` and `number` belong to one logical object, and `slot` distinguishes
+/// the keys of that object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key {
     pub space: Space,
@@ -118,7 +118,7 @@ pub enum Call {
     Revoke { lease: i64 },
 }
 
-/// A transaction that writes if all its conditions hold, and reads if it does not write.
+/// A transaction that performs its `writes` if all its conditions hold. If it writes nothing, it performs its `reads` instead.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Transaction {
     pub conditions: Vec<Condition>,
@@ -239,14 +239,15 @@ pub struct MemberEnd {
     pub name: String,
     pub hash: u32,
     pub hash_revision: i64,
-    /// A digest of the history that the member returned.
+    /// A digest of the store's event history, as read from this member.
     pub events: u64,
     /// The reason why the member's state could not be read, if it could not.
     pub missing: Option<String>,
 }
 
 impl MemberEnd {
-    /// Builds the end state of a component that has no history of its own, from the result of checking it.
+    /// Creates the final state of the component `name` from the `result` of checking it at the end of the run. It is for components that,
+    /// unlike store members, have no history to compare.
     pub fn of(name: impl Into<String>, result: anyhow::Result<()>) -> Self {
         Self {
             name: name.into(),
@@ -256,7 +257,7 @@ impl MemberEnd {
     }
 }
 
-/// One action of a database on its volume.
+/// One recorded action of a test database on its volume, such as opening the volume or syncing a value to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VolumeUse {
     /// The name of the volume's claim.
@@ -267,11 +268,11 @@ pub struct VolumeUse {
     pub did: Did,
 }
 
-/// The action of a database on its volume. The values that a database writes are consecutive numbers from 1.
+/// An action that a test database performed on its volume. The values that a database writes are consecutive numbers from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Did {
-    /// The database has started and found this last value, or `None` if earlier values are missing.
+    /// The database has started. Holds the last value that it found in its file, or `None` if earlier values are missing.
     Open(Option<u64>),
     /// The database has synced this value to disk and acknowledged it to clients.
     Acknowledge(u64),
@@ -291,7 +292,7 @@ pub struct Symptom {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Noticed {
-    /// The machine's health checks reported the cause after this time.
+    /// The machine's health checks reported the cause of the fault, this long after the fault was injected.
     Shown(Duration),
     /// The machine repaired the damage after this time, before its health checks reported it.
     Repaired(Duration),
@@ -330,21 +331,21 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// The outcome for a small node's pods when one of the node's resources was exhausted.
+/// What happened to the pods of a node with small resource limits when one of the node's resources was exhausted.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Exhaustion {
     /// The time of the fault, since the start of the run.
     pub at: Duration,
     pub fault: String,
-    /// The pods in upstream's eviction order, up to the pod that exhausted the resource.
+    /// The pods in the order in which upstream would evict them, ending at the pod that exhausted the resource.
     pub ranking: Vec<String>,
     /// The evicted pods, in the order of their Events.
     pub evicted: Vec<String>,
     /// Whether the kernel OOM-killed the pod that exhausted the resource.
     pub was_oom_killed: bool,
-    /// Other pods that stopped running without being evicted.
+    /// The pods that stopped running without being evicted, other than the pod that exhausted the resource.
     pub harmed: Vec<String>,
-    /// Why the node did not work again, if it did not.
+    /// The reason why the node did not recover from the resource exhaustion, or `None` if it did.
     pub failure: Option<String>,
 }
 
@@ -360,19 +361,19 @@ pub struct PartialFailure {
 /// One request to a load balancer's address during a partial failure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
-    /// The time of the request, since the fault.
+    /// The time between the fault and this request.
     pub after: Duration,
     pub is_served: bool,
     /// The node to which the client sent the request.
     pub holder: Option<usize>,
-    /// Whether the node with the Service's pod was Ready, or `None` if no master responded.
+    /// Whether the node that runs the Service's pod was Ready, or `None` if no master responded.
     pub is_ready: Option<bool>,
 }
 
 /// The machines that replied to one ARP request for an announced address.
 #[derive(Clone, Debug, Serialize)]
 pub struct Holders {
-    /// The time of this ARP request, since the first one.
+    /// The time of this ARP request, measured from the first request.
     pub at: Duration,
     pub address: Ipv4Addr,
     pub macs: BTreeSet<String>,

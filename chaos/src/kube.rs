@@ -37,9 +37,9 @@ const NODES: [&str; 3] = ["fake-1", "fake-2", "fake-3"];
 pub struct Kube {
     pub shared: Rc<Shared>,
     masters: Vec<Kubeconfig>,
-    /// Everything that any watcher saw, by revision.
+    /// All watch events that any watcher has received, by revision.
     events: RefCell<BTreeMap<i64, Event>>,
-    /// Nodes that each pod was seen on.
+    /// For each pod, the names of the nodes to which it was seen to be bound.
     bindings: RefCell<BTreeMap<String, Vec<String>>>,
     objects: objects::Objects,
     /// The uids of the running pods, by pod name. The field `twice` lists the names that ran twice at the same time.

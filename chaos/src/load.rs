@@ -1,6 +1,7 @@
-//! The workload at the store level: several kinds of clients, and watchers. All of them record the history.
+//! The workload that runs directly against the store: several kinds of clients, and watchers. All of them record their operations in the
+//! history.
 //!
-//! Must not know faults: a client only sees calls that fail or get no response.
+//! This module must not depend on the injected faults: a client only sees calls that fail or get no response.
 
 mod caller;
 mod election;
@@ -62,7 +63,7 @@ impl Shared {
 /// The intensity of the workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// The number of clients that use registers, lists and pairs.
+    /// The number of clients that read and write the workload's test objects: registers (single keys), append-only lists and pairs of keys.
     pub clients: u32,
     /// The maximum number of calls per second, for all clients together.
     pub rate: f64,
@@ -73,7 +74,8 @@ const LEASE_CLIENTS: u32 = 3;
 const CANDIDATES: u32 = 2;
 const WATCHERS: u32 = 6;
 
-/// Starts all clients and watchers. Clients end once `stopping` is set, and watchers once they have seen the last revision.
+/// Starts all clients and watchers, and returns the clients' tasks and the watchers' tasks. Clients end once `stopping` is set, and
+/// watchers once they have seen the last revision.
 pub fn start(shared: &Rc<Shared>, pace: Pace, random: &Random) -> (JoinSet<()>, JoinSet<()>) {
     let mut clients = JoinSet::new();
     let objects = Rc::new(objects::Objects::default());

@@ -56,7 +56,7 @@ impl Observed {
     }
 }
 
-/// The connection through which one member is asked for its term and for whether it leads.
+/// The connection that is used to ask one member for its Raft term and whether it is the leader.
 enum Source {
     Store {
         url: String,

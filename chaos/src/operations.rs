@@ -33,7 +33,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// The time after a procedure within which the cluster must be healthy. Nodes may take a minute to reconnect after a restore.
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 
-/// The cluster, and what its operator knows about it.
+/// A simulated cluster administrator, with the cluster, its inventory of objects and its backup.
 struct Operator {
     cluster: Cluster,
     writer: Writer,

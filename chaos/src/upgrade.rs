@@ -1,6 +1,6 @@
-//! The schedule of an upgrade: masters and real nodes change to the newer program and back, one at a time, and the leading master is
-//! killed while the masters' versions differ. In between, the version of Kubernetes is raised and lowered. Containers and the clients of
-//! their Service must notice nothing.
+//! The upgrade scenario. Masters and real nodes are upgraded to the newer binary and rolled back, one at a time, and the leading master is
+//! killed while the masters' versions differ. Between upgrade and rollback, the cluster's Kubernetes version is raised and lowered. The
+//! containers and the clients of their Service must not be disrupted.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// How long the clients run against each mixture of versions during an upgrade.
 const BETWEEN: Duration = Duration::from_secs(3);
 
-/// Real pods behind a Service, and its clients.
+/// The workload of an upgrade test: real pods behind a Service, and the clients of that Service.
 pub struct Containers {
     /// The folder in which each container records its start.
     starts: PathBuf,

@@ -151,7 +151,7 @@ async fn cordon(api: &mut Api, node: &str, closed: bool) -> Result<()> {
         .map(drop)
 }
 
-/// Tries `ask` on one master after the other until it succeeds.
+/// Calls `ask` with an API client for one master after the other, until a call succeeds or the timeout expires.
 pub async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>) -> Result<()> {
     let mut masters = (0..cluster.members.len()).cycle();
     until(NODE_LIMIT, async || {

@@ -68,7 +68,7 @@ pub async fn ensure(client: Client) {
     }
 }
 
-/// Deletes an APIService if it is a local one.
+/// Deletes an APIService if it is a local one, which means that it has no `spec.service`. A missing APIService is not an error.
 async fn remove(client: &Client, name: &str) -> Result<(), Status> {
     let removed = async {
         let spec = client.get::<APIService>(None, name).await?.spec;

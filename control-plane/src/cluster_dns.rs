@@ -19,13 +19,15 @@ use crate::config::ControlPlaneConfig;
 const RETRY: Duration = Duration::from_secs(5);
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
-/// The label that keeps other service proxies from rejecting traffic to the DNS address, which has no endpoints.
+/// The label that makes other service proxies ignore the DNS Service. They would otherwise reject traffic to its address, because the
+/// Service has no endpoints.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const OWN_PROXY: &str = "xebec-dns";
 const DUAL_STACK: &str = "RequireDualStack";
 
-/// Runs [`ensure`] after each edit of the Service: when it loses its selector, another proxy must stop sending queries to its last
-/// endpoints. A deleted Service is not created again here, since its replacement may be about to come.
+/// Runs [`ensure`] after each change of the Service `kube-system/kube-dns`. That is needed when the Service loses its selector, because a
+/// third-party service proxy must then stop sending queries to its former endpoints. A deleted Service is not created again here, because
+/// somebody may be about to replace it.
 pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
     let Ok(mut events) = client.backend().watch("", "services") else {
         return;

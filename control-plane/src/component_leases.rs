@@ -16,15 +16,16 @@ use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 const NAMESPACE: &str = "kube-system";
-/// The duration of a Lease, in seconds. Upstream uses 15, because there a successor waits for it to expire. Here frequent renewals would
-/// only wear the disk.
+/// The duration of the scheduler's and the controllers' Leases, in seconds. Upstream uses 15, because there a new leader waits for the
+/// Lease to expire. Here the Leases only mirror the leadership that the store decides, so frequent renewals would only wear the disk.
 const DURATION_SECONDS: i32 = 600;
 /// The interval at which the Leases are checked, and rewritten if someone has changed or deleted them.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// The names of the components' Leases. With the prefix `system:`, each is also the user that writes the Lease.
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
-/// Holds both Leases as `identity` until `term` ends.
+/// Holds the leader election Leases of the scheduler and the controller manager, with `identity` as their holder, until `term` is
+/// cancelled.
 pub async fn keep(
     backend: Arc<dyn Backend>,
     identity: String,

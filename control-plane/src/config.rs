@@ -16,13 +16,14 @@ use tokio::sync::watch;
 /// Settings of a control plane.
 #[derive(Clone, Debug)]
 pub struct ControlPlaneConfig {
-    /// `DATA_DIR/server`: certificates and the admin kubeconfig.
+    /// The directory `DATA_DIR/server`, which holds the certificates and the admin kubeconfig.
     pub directory: PathBuf,
     /// The address on which the API server listens. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// The settings of a test cluster. Set only in a cluster that exists for one test.
     pub test: Option<TestConfig>,
-    /// Further ports at the same address, for metrics.
+    /// The additional ports on which components serve their metrics, at the same address as the API. Each entry holds the component and its
+    /// port number.
     pub component_ports: Vec<(api_server::ComponentPort, u16)>,
     /// The TCP ports of this master's store and node, which LoadBalancer Services must not take.
     pub own_ports: Vec<u16>,
@@ -62,7 +63,7 @@ pub struct ControlPlaneConfig {
     pub node_lifecycle: NodeLifecycleOptions,
     /// The default tolerations, which say how long pods stay on a node that is lost.
     pub default_tolerations: DefaultTolerations,
-    /// `gitVersion` of `/version`.
+    /// The version that `/version` reports as `gitVersion`.
     pub version: String,
     /// The cluster id of the store, which every restore and reset changes; 0 before the store is open.
     pub store_cluster_id: u64,

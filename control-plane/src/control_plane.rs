@@ -74,7 +74,8 @@ pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneErro
     Ok(Pki::load_or_create(&tls, &pki_config(config))?)
 }
 
-/// Maintains the objects that every cluster has. Returns only if nodes cannot be watched.
+/// Maintains the built-in APIServices, the local storage objects, and the control-plane role label of this master's node. Returns only if
+/// nodes cannot be watched.
 async fn keep_objects(
     admin: Client,
     backend: Arc<dyn Backend>,

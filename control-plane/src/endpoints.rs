@@ -1,6 +1,6 @@
-//! The endpoints of the Service `default/kubernetes`: the live masters, reconciled by the leader.
+//! Maintains the endpoints of the Service `default/kubernetes`, which are the live masters. The leader reconciles them.
 //!
-//! The caller reports which masters are alive; it must not know how that is determined.
+//! The caller reports which masters are alive, and this module must not depend on how that is determined.
 //!
 //! Upstream: `pkg/controlplane/reconcilers`.
 
@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_millis(300);
 /// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
 
-/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until `term` ends.
+/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until the token `term` is cancelled.
 pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationToken) {
     let work = async {
         loop {

@@ -162,7 +162,8 @@ impl Leader {
         }
     }
 
-    /// Supervises a task that is dropped at the end of the term.
+    /// Runs the task that `start` creates under supervision, with a health check called `name`. The task is dropped when this master's term
+    /// as leader ends.
     async fn task(
         &self,
         name: &'static str,
@@ -176,8 +177,9 @@ impl Leader {
         check.pass();
     }
 
-    /// Supervises a component that shuts down gracefully when its token is cancelled. After a restart it gets its own informers, because a
-    /// handler cannot be removed from an informer and the other component still uses the shared ones.
+    /// Supervises a component that shuts down gracefully when its token is cancelled. Its first run uses the `shared` informers, and each
+    /// restart gets new informers. This is because the old run's handlers cannot be removed from the shared informers, which another
+    /// component still uses.
     async fn with_informers(
         &self,
         name: &'static str,

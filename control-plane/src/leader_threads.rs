@@ -8,13 +8,13 @@ use health::Health;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of threads for the scheduler and controllers. Below it, they get half of the processors.
+/// The maximum number of threads for the scheduler and the controllers. They get one thread for every two processors, up to this limit.
 const THREADS_LIMIT: usize = 8;
 /// The `nice` value of the leader's threads, which gives them half the weight of other threads. A higher value would starve them on a busy
 /// machine while they hold the API server's locks.
 const NICENESS: i32 = 3;
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
-/// The time after which the leader's threads count as stalled if a new task has not run.
+/// How long a newly spawned task may wait to run before the threads of the scheduler and the controllers count as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";

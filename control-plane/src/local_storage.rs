@@ -27,8 +27,8 @@ pub async fn keep(client: &Client, is_wanted: bool) {
     }
 }
 
-/// Creates the class `local-path` when a claim waits for it. If it always existed, its immutable provisioner would keep users from
-/// installing Rancher's. Returns only if claims cannot be watched.
+/// Creates the StorageClass `local-path` as soon as an unbound claim names it. The class is not created in advance, because its provisioner
+/// is immutable and would keep users from installing Rancher's local-path provisioner. Returns only if claims cannot be watched.
 pub async fn serve_local_path(client: &Client) {
     let watch = |group, plural| client.backend().watch(group, plural);
     let Ok(mut drivers) = watch("storage.k8s.io", "csidrivers") else {

@@ -15,11 +15,11 @@ use crate::config::ControlPlaneConfig;
 use crate::control_plane::pki_config;
 
 const NAMESPACE: &str = "kube-system";
-/// How often a master compares its entry with its settings. The comparison reads only the cache.
+/// How often a master checks that its entry in the ConfigMap of master names matches its settings. The check reads only the cache.
 const PERIOD: Duration = Duration::from_secs(3);
 
-/// Keeps this master's entry current until it is dropped, or until a write is rejected. The start of a master does not wait for
-/// this, because a webhook may reject the write until its pods run.
+/// Keeps this master's entry in the ConfigMap of masters' certificate names up to date, until the future is dropped or a write is rejected.
+/// A starting master does not wait for this, because an admission webhook may reject the write until the webhook's own pods run.
 pub(crate) async fn keep(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -72,7 +72,8 @@ pub(crate) async fn forget_removed(
     }
 }
 
-/// The patch that removes the entries whose advertise address is not among `masters`; none if there are no such entries.
+/// Returns the patch that removes from the ConfigMap `held` the entries whose advertise address is not among `masters`, or `None` if there
+/// are no such entries.
 fn removal(held: &Value, masters: &[IpAddr]) -> Option<Value> {
     let address = |names: &Value| names.as_str()?.split(' ').next()?.parse::<IpAddr>().ok();
     let removed: Map<String, Value> = (held.map(&["data"])?.iter())
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_certificate_names_of_removed_masters_are_deleted() {
+    fn only_entries_of_removed_masters_are_deleted_from_the_list_of_certificate_names() {
         let held = json!({"metadata": {"resourceVersion": "7"},
             "data": {"m1": "192.0.2.1 m1", "m2": "192.0.2.2 m2 192.0.2.1", "proxy": "proxy.example.org"}});
         let [first, second] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));

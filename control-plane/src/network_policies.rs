@@ -24,7 +24,8 @@ use source::{Change, POLICIES, Source};
 
 /// The number of batches that a node may fall behind before it is disconnected. It gets a snapshot when it reconnects.
 const BACKLOG: usize = 4096;
-/// The number of bytes that a node may fall behind before it is disconnected, since one batch can have megabytes.
+/// The number of bytes by which a node may fall behind the NetworkPolicy stream before it is disconnected. The limit is in bytes, since a
+/// single batch of updates can have megabytes.
 const BACKLOG_BYTES: usize = 64 << 20;
 
 /// A node's subscription request: the channel on which it receives its stream of NetworkPolicy updates.
@@ -201,7 +202,7 @@ fn encode(messages: impl IntoIterator<Item = Message>) -> Result<Bytes, Status> 
     Ok(lines.into())
 }
 
-/// Waits until the caches hold every acknowledged write, which takes a quorum.
+/// Waits until the caches contain every acknowledged write. This requires a quorum of the store.
 async fn catch_up(reader: &dyn ObjectReader) -> Result<(), Status> {
     let read = reader.get_latest("", "namespaces", "", "default");
     let late = |_| Status::service_unavailable("this master cannot reach a quorum");

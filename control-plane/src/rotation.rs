@@ -1,5 +1,6 @@
-//! Reacts to a rotation of the cluster's CA or service-account key, and to changes of other settings. It updates the objects that publish
-//! them, and the controllers, which sign with the CA and key. The scheduler and controllers restart, as in a new term.
+//! Reacts to a rotation of the cluster's CA or service-account key, and to changes of other settings. It updates the API objects that
+//! publish these values, and passes the new CA and key to the controllers, which sign with them. The scheduler and the controllers then
+//! restart, as they do after a change of leader.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 use crate::config::ControlPlaneConfig;
 use crate::{control_plane, published_settings};
 
-/// The delay before a failed write of the published objects is retried.
+/// The delay before retrying a failed write of the API objects that publish the cluster's CA, service account key and settings.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The components that must be updated when the CA, the service-account key or a setting changes.

@@ -39,10 +39,11 @@ use crate::node::{Heartbeat, LeaseHolder, Registrar, kernel_settings, probe_disk
 /// How long the agent's tasks may take to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the node agent until `shutdown`. Containers keep running when it ends, and the next start takes them over.
+/// Runs the node agent until `shutdown`. Containers keep running when the agent ends, and its next start takes them over.
 ///
-/// A node that is `enrolled` gets its settings from the cluster and renews its certificates. Its caller serves `/healthz`
-/// ([`serve_healthz`]), since the caller had more to wait for. Any other node belongs to a master, which does these things for it.
+/// If `enrolled` is set, the agent gets its settings from the cluster and renews its certificates. In that case the caller serves
+/// `/healthz` ([`serve_healthz`]), because the caller already has to wait before it can start the agent. Otherwise the node belongs to a
+/// master, which provides its settings and certificates.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn run(
     config: AgentConfig,
@@ -113,7 +114,7 @@ struct Agent {
     tasks: Tasks,
     client: kube::Client,
     heartbeat_client: kube::Client,
-    /// The client for what pods need, which replays `store` while the node is offline.
+    /// The API client that reads the objects that pods need. While the node is offline, it answers with the responses recorded in `store`.
     pods_client: kube::Client,
     store: node_offline::Store,
     servers: Servers,

@@ -1,7 +1,7 @@
-//! How a node becomes part of a cluster: it trusts the cluster's CA by the hash in its token, asks for certificates in
-//! its own name, and asks again before they expire.
+//! Enrolls a node in a cluster. The node verifies the cluster's CA against the hash in its token, requests certificates in its own name,
+//! and renews them before they expire.
 //!
-//! Everything goes through the API as with a kubelet's TLS bootstrap. It must not know pods.
+//! All requests go through the API, as in a kubelet's TLS bootstrap. This module must not know about pods.
 //!
 //! Upstream: `pkg/kubelet/certificate`.
 

@@ -1,5 +1,5 @@
-//! Ends what a stopped agent leaves running on purpose: containers, mounts, the cluster DNS and the pod network. It touches only
-//! what the agent's directory shows to be that agent's, since other runtimes may share the machine.
+//! Cleans up what the agent deliberately leaves running when it stops: containers, mounts, the cluster DNS and the pod network. It removes
+//! only what belongs to that agent according to its data directory, since other runtimes may share the machine.
 
 mod processes;
 
@@ -13,11 +13,12 @@ use node_core::removal::remove_tree;
 use node_resources::cgroups::{Cgroups, Driver};
 use node_runtime::logs;
 
-/// The files with the addresses that the agent has put on the loopback device.
+/// The names of the files that record the cluster DNS addresses that the agent has assigned to the loopback device.
 const DNS_ADDRESSES: [&str; 2] = ["cluster-dns", "cluster-dns-secondary"];
 /// The cluster DNS address to assume if no file records it, as with the first release.
 const DEFAULT_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
-/// containerd's database, in which the ids of its pods and containers and the names of their network namespaces occur.
+/// The relative path of containerd's metadata database. The file contains the ids of containerd's pods and containers, and the names of
+/// their network namespaces.
 const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
 const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
 /// The directories in which runc and CNI keep state under each container's id.
@@ -46,7 +47,8 @@ fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> 
     })
 }
 
-/// Returns the uids of the agent's pods, from their directories. The second path is that of the first release.
+/// Returns the UIDs of the agent's pods, from the names of their directories below `kubelet/pods` and `pods`. The first release of Xebec
+/// used the latter.
 fn pods(agent: &Path) -> impl Iterator<Item = String> {
     let folders = ["kubelet/pods", "pods"].map(|folder| entries(agent.join(folder)));
     folders.into_iter().flatten().map(|(uid, _)| uid)
@@ -77,11 +79,12 @@ fn folders_with_own_mounts(agent: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Stops everything that the agent left running, leaving the node as a reboot does. `data_dir` holds the folder `agent`; all data is kept.
+/// Stops everything that the agent left running, so that the node is in the same state as after a reboot. `data_dir` is the directory that
+/// contains the folder `agent`. All data is kept.
 ///
 /// # Errors
 ///
-/// Fails if something is still running or mounted; another call continues with it.
+/// Fails if something is still running or mounted. Calling the function again retries what is left.
 pub async fn halt(data_dir: &Path) -> io::Result<()> {
     let Ok(agent) = data_dir.join("agent").canonicalize() else {
         return Ok(());

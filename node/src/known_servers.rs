@@ -1,5 +1,5 @@
-//! The API servers that the cluster names. They are watched, so that no load balancer is needed in front of them. They are also kept on
-//! disk, so that an agent which starts while the server of its flag is down asks the others.
+//! Tracks the addresses of the cluster's API servers. The agent watches them, so that it needs no load balancer in front of them. It also
+//! keeps them in a file, so that it can reach the other servers if it starts while its configured server is down.
 //!
 //! The file has one URL per line. It is best effort: if it cannot be read or written, no servers are known from it.
 

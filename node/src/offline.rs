@@ -23,7 +23,8 @@ use tokio::sync::watch;
 
 pub use checkpoint::has_stored_pods;
 
-/// How often changes are stored, and how often endpoints follow the pods during an outage.
+/// The interval at which changes are saved to the checkpoint. During an outage, it is also the interval at which Service endpoints are
+/// updated from this node's pods.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The dependencies of the tasks that keep pods running while the node is offline.
@@ -50,7 +51,8 @@ pub(crate) fn client(config: &AgentConfig, masters: &kube::Client, store: &Store
 }
 
 impl Offline {
-    /// Starts the offline tasks, unless the node fences itself. Such a node has promised to start nothing that no master has confirmed.
+    /// Starts the tasks that keep the node working while no master is reachable. They are not started with `--self-fence`, because a
+    /// self-fencing node must not start anything that a master has not confirmed.
     pub(crate) fn start(self, tasks: &Tasks) {
         checkpoint::remove_unused(&self.config);
         if !self.config.self_fence {

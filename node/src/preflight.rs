@@ -1,4 +1,5 @@
-//! Preflight checks of the programs and kernel features that pods need, each failure with its fix. Changes nothing.
+//! Preflight checks for the programs and kernel features that pods need. Each failure comes with advice on how to fix it. The checks change
+//! nothing on the machine.
 //!
 //! Upstream: `cmd/kubeadm/app/preflight`.
 
@@ -10,7 +11,7 @@ use node_network::missing_modules;
 use node_resources::machine::Machine;
 use node_runtime::containerd::{SHIM, cni_bin_dir, has_overlayfs};
 
-/// The oldest kernel with `openat2`, by which volumes are opened.
+/// The oldest supported kernel version, as major and minor number. It is the first with `openat2`, which is used to open volumes.
 const OLDEST_KERNEL: [u32; 2] = [5, 6];
 
 /// A preflight check that failed.

@@ -1,4 +1,4 @@
-//! The wire formats that Xebec speaks, as code generated from the `.proto` files beside this crate. Knows nothing else.
+//! The wire formats that Xebec uses, as code generated from the `.proto` files beside this crate. The crate contains nothing else.
 //!
 //! Messages of etcd's API also have their proto3 JSON form, as serde's `Serialize` and `Deserialize`.
 

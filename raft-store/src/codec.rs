@@ -1,6 +1,6 @@
-//! The little binary encoding shared by log entries and state records: varints and length-prefixed bytes.
+//! The simple binary encoding that log entries and state records share: varints and length-prefixed bytes.
 //!
-//! Readers never panic on arbitrary bytes. Must not know: what is encoded.
+//! Decoding never panics, whatever the input. This module must not depend on the types that are encoded.
 
 use bytes::{Buf, Bytes};
 

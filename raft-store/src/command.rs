@@ -9,7 +9,8 @@ use crate::mvcc::auth::{AuthChange, AuthToken};
 use crate::types::FenceKind;
 use crate::*;
 
-/// A change of the replicated state. Requests carry no time and no randomness: those were settled when proposing.
+/// A change of the replicated state. Applying a command reads no clock and uses no randomness: all such values are fixed when the command
+/// is proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Put(PutRequest),
@@ -28,7 +29,7 @@ pub enum Command {
     Alarm {
         alarm: Alarm,
         on: bool,
-        /// Whether the member raises and clears this alarm by itself.
+        /// Whether the member raises and clears this alarm automatically, rather than an operator doing so.
         automatic: bool,
     },
     AuthChange(AuthChange),

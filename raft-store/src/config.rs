@@ -18,12 +18,13 @@ pub enum Bootstrap {
     /// Creates a new single-member cluster with random ids.
     #[default]
     Alone,
-    /// Creates a new cluster with other members, which are given the same list and token.
+    /// Creates a new cluster together with other members. All of them must be given the same `members` and `token`.
     Static {
         members: Vec<(String, String)>,
         token: String,
     },
-    /// Joins a cluster that has already added this member. It looks up its identity, by its peer URLs, at one of `members`.
+    /// Joins an existing cluster that has already added this member. The member finds its own identity by asking one of `members` (pairs of
+    /// name and peer URL) for the member that has its peer URLs.
     Existing { members: Vec<(String, String)> },
 }
 
@@ -56,10 +57,10 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// The maximum number of operations in a transaction.
     pub max_txn_ops: usize,
-    /// Size of the state above which writes that need space are refused; 0 = no quota.
+    /// The size of the state in bytes above which writes that need space are refused, or 0 for no quota.
     pub quota_backend_bytes: u64,
     /// The free space in bytes below which the disk counts as low. Writes that need space are then rejected, unless a majority of the
-    /// voters has more. 0 disables the check.
+    /// voters still has enough free space. 0 disables the check.
     pub disk_reserve_bytes: u64,
     pub block_cache_bytes: usize,
     /// The size of one log segment file, in bytes. Some segments are retained for members that were offline.
@@ -104,7 +105,7 @@ impl Config {
         2 * self.election_timeout
     }
 
-    /// Shortest lease the store grants, seconds: 1.5 election timeouts, rounded up, as etcd does.
+    /// Returns the shortest lease TTL that the store grants, in seconds. As in etcd, it is 1.5 election timeouts, rounded up.
     pub fn min_lease_ttl_seconds(&self) -> i64 {
         let millis = self.election_timeout.as_millis() as i64 * 3 / 2;
         (millis + 999) / 1000
@@ -119,8 +120,8 @@ pub struct Options {
     /// Whether the election timeout stays as configured. Otherwise the configured value is a minimum, and the timeout grows with the
     /// measured round trip.
     pub fixed_timers: bool,
-    /// The interval at which the member compares its hash with the other members', in addition to once at its start. It is repaired if a
-    /// majority differs.
+    /// The interval at which this member compares the hash of its data with those of the other members. It also compares them once at
+    /// startup. If a majority agrees on a different hash, this member's data is repaired.
     pub hash_check_interval: Option<Duration>,
     /// The advice for an operator if the data is wrong and no healthy majority is left. It is appended to such errors.
     pub recovery_advice: String,

@@ -1,4 +1,5 @@
-//! Damage: stored data that cannot be read as it was written. Only this type triggers a repair; the text of an error message never does.
+//! Damage: the error type for stored data that cannot be read back as it was written. A repair is triggered only by an error of this type,
+//! never by the text of an error message.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,8 +42,8 @@ pub fn is_bad_block(error: &io::Error) -> bool {
             .is_some_and(|code| BAD_BLOCK_ERRORS.contains(&code))
 }
 
-/// Returns a function that converts an I/O error from reading the log file `file` into an [`OpenError`]. A bad block becomes damage at
-/// offset 0.
+/// Returns a function that converts an I/O error from reading the log file `file` into an [`OpenError`]. An error caused by a bad disk
+/// block is reported as damage at offset 0 of that file.
 pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |error| {
         if is_bad_block(&error) {
@@ -53,7 +54,8 @@ pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     }
 }
 
-/// An [`OpenError`] that distinguishes damage and a full disk from all other errors. The public type cannot gain a variant compatibly.
+/// An [`OpenError`] that distinguishes damage and a full disk from all other errors. It is a separate type because adding a variant to the
+/// public `OpenError` would be a breaking change.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     #[error(transparent)]
@@ -65,7 +67,7 @@ pub enum DataError {
 }
 
 impl DataError {
-    /// Returns the damage if this error is damage, and any other error as an [`OpenError`].
+    /// Returns the [`Damage`] if this error reports damaged data. Any other error is returned as an [`OpenError`].
     pub fn into_damage(self) -> Result<Damage, OpenError> {
         match self {
             Self::Damaged(damage) => Ok(damage),

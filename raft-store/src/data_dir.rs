@@ -20,7 +20,8 @@ use crate::mvcc::engine::EngineError;
 
 /// The data directory's format version for a store that never had users or roles.
 const FORMAT: u32 = 1;
-/// The format that also allows compressed records in the log and references in the state (ADR 0151).
+/// The data directory format version that also allows compressed records in the log, and state rows that refer to a large value instead of
+/// holding a copy (ADR 0151).
 pub const COMPACT_FORMAT: u32 = 3;
 const IDENTITY: &str = "store.json";
 const IDENTITY_NEW: &str = "store.json.new";
@@ -28,10 +29,11 @@ const LOCK: &str = "LOCK";
 const LOG: &str = "log";
 const STATE: &str = "state";
 const SNAPSHOTS: &str = "snap";
-/// The marker file that exists while a repair is unfinished. Older versions reject a directory that has it, and so cannot vote with its
-/// data.
+/// The name of the marker file that exists while a repair is unfinished. Older versions reject a data directory that contains this file, so
+/// they cannot vote with the partly repaired data.
 pub const REPAIR: &str = "repair.json";
-/// The directory that holds the old data and the list of repairs. It is the only name that all older versions ignore.
+/// The subdirectory of the data directory that holds the data that repairs have replaced, and the list of repairs. It has this name because
+/// that is the only one that all older versions ignore.
 pub const LOST_AND_FOUND: &str = "lost+found";
 /// The name of the ballast file, which only reserves disk space.
 pub const BALLAST: &str = "ballast";
@@ -59,7 +61,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns this identity for a directory that has the member's data in `log` and `state`.
+    /// Returns this identity with both generation counters reset to 0, for a data directory whose log and state are in `log` and `state`
+    /// without a numeric suffix.
     pub fn without_generations(self) -> Self {
         Self {
             state_generation: 0,
@@ -172,7 +175,8 @@ impl DataDir {
         Self::open(path, None, || unreachable!("the identity is there")).map(Some)
     }
 
-    /// Removes the log and state directories that were replaced or never adopted. Call it only once the data is verified.
+    /// Removes the log and state directories that have been replaced, or that were prepared as replacements but never used. Call it only
+    /// after the current data has been verified.
     pub fn sweep(&self) -> Result<(), OpenError> {
         let identity = *self.current.lock();
         sweep(&self.path, &identity).map_err(|source| OpenError::DataDir {
@@ -181,7 +185,7 @@ impl DataDir {
         })
     }
 
-    /// Whether a member's data is in `path`.
+    /// Returns whether the directory `path` holds a member's data, which its identity file shows.
     pub fn has_identity(path: &Path) -> bool {
         path.join(IDENTITY).exists()
     }
@@ -209,7 +213,7 @@ impl DataDir {
         Some(generation(path, LOG, identity.log_generation))
     }
 
-    /// Returns a path that does not exist yet, for the directory of a state that may replace the current one.
+    /// Returns the directory path for the next state database, which may later replace the current one. The path does not exist yet.
     pub fn next_state(&self) -> io::Result<PathBuf> {
         absent(generation(
             &self.path,
@@ -273,7 +277,8 @@ impl DataDir {
         write_json(&self.path, file, content)
     }
 
-    /// Raises the data directory's format version if `auth` has the first users or roles. Call it before they are stored.
+    /// Raises the data directory's format version if `auth` contains users or roles and the directory's format does not support them yet.
+    /// Call it before they are stored.
     pub fn prepare_for(&self, auth: &AuthRows) -> Result<(), EngineError> {
         let mut current = self.current.lock();
         if auth.version > 0 && current.format < AUTH_FORMAT {
@@ -308,8 +313,9 @@ impl DataDir {
         Ok(())
     }
 
-    /// Lowers the format, and switches to the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`]. Both must be durable,
-    /// and hold nothing that needs [`COMPACT_FORMAT`]. After an error it is unknown which data is current.
+    /// Downgrades the data directory's format, and switches to the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`].
+    /// Both must be durable, and hold nothing that needs [`COMPACT_FORMAT`]. After an error it is unknown whether the old or the new data
+    /// is in effect.
     pub fn adopt_expanded(&self, auth: &AuthRows) -> io::Result<()> {
         let mut current = self.current.lock();
         let mut next = *current;
@@ -372,7 +378,7 @@ fn generation(path: &Path, name: &str, generation: u64) -> PathBuf {
     }
 }
 
-/// Returns the generation of `name` that the directory entry `entry` holds, if any.
+/// Parses the directory entry `entry` as `name` or `name.N`, and returns the generation: 0 or N. Returns `None` for any other entry.
 fn parse_generation(entry: &str, name: &str) -> Option<u64> {
     match entry.strip_prefix(name)? {
         "" => Some(0),
@@ -448,7 +454,8 @@ fn check_entries(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Returns the name of a used log directory or a state directory in `path`, if there is one.
+/// Returns the name of a subdirectory of `path` that holds a member's data: a log directory that has been used, or a state directory.
+/// Returns `None` if there is none.
 fn parts(path: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -496,7 +503,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     Ok(Some(identity))
 }
 
-/// The format of an identity file that this version cannot read.
+/// The error for a data directory whose identity file has a format that this version cannot read.
 #[derive(Debug, thiserror::Error)]
 pub enum UnsupportedFormat {
     #[error("unreadable")]

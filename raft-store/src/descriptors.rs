@@ -1,6 +1,7 @@
 //! Limits the file descriptors that connections use, so that enough remain for the store's own files.
 //!
-//! The system assigns the lowest free descriptor, so a connection with a high one shows how many are in use in the whole process.
+//! The kernel always assigns the lowest free descriptor, so the number of a new connection's descriptor shows how many descriptors the
+//! whole process has in use.
 
 use std::io;
 use std::net::TcpStream;
@@ -9,12 +10,14 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Descriptors that connections leave free: for the state's files (`set_max_open_files`), the log's and the members' streams.
+/// The number of file descriptors that client connections may not use. They are reserved for the state's files (`set_max_open_files`), the
+/// Raft log's files, and the streams between members.
 const RESERVED_FOR_FILES: u64 = 512;
 /// The interval between checks for a free file descriptor.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the lowest file descriptor that is reserved for files. A connection with this descriptor or a higher one waits.
+/// Returns the lowest file descriptor that is reserved for the store's files, given the process's descriptor `limit`. A connection that
+/// gets this descriptor or a higher one must wait until a lower one is free.
 fn first_reserved(limit: Option<u64>) -> RawFd {
     let limit = limit.unwrap_or(u64::MAX);
     // Where there are few, half of them.
@@ -41,7 +44,8 @@ pub async fn wait_for_descriptor(mut stream: TcpStream) -> TcpStream {
     stream
 }
 
-/// Opens a file of the store's own. If there is no descriptor for it, writes wait until there is one.
+/// Calls `open` to open one of the store's files, and retries for as long as no file descriptor is available. The store's writes are
+/// blocked during that time.
 #[allow(clippy::disallowed_methods)] // Nobody tells when a descriptor becomes free.
 pub fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut logged = false;

@@ -21,26 +21,28 @@ use crate::limits;
 pub use reserve::Amount;
 use reserve::Reserve;
 
-/// The disk space that a start needs, for the files that the state's database writes when it opens and for those of the program around the
-/// store.
+/// The disk space that a member needs to start. It covers the files that the state database writes when it opens, and the files of the
+/// program that embeds the store.
 const FOR_START: Amount = Amount::new(4 << 20, 32);
-/// The disk space that a short log segment needs.
+/// The disk space that is needed to create a small log segment.
 pub const FOR_LOG: Amount = Amount::new(2 << 20, 4);
 /// The disk space that a flush of the state needs.
 pub const FOR_STATE: Amount = Amount::new(16 << 20, 16);
-/// The part of the reserve that is released to other programs at a time. It is small, because whatever is filling the disk may take it.
+/// How much of the member's reserved disk space is released to other programs in one step. It is small, because whatever is filling the
+/// disk may use it up.
 const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
-/// The part of the reserve that a running member keeps for later starts.
+/// The part of the reserved disk space that a running member does not use, so that it can start again later.
 const RESERVED_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
-/// The part of the reserve that is never released to other programs.
+/// The part of the reserved disk space that is never released to other programs.
 const RESERVED_FOR_STORE: Amount = Amount::new(24 << 20, 128);
 /// The retry delay after a write found the disk full.
 const RETRY: Duration = Duration::from_millis(200);
-/// The interval between releases from the reserve. RocksDB checks for free space every 5 s, and only then is it known whether a release was
-/// enough.
+/// The interval between releases of reserved disk space. RocksDB checks for free space every 5 s, and only after that check is it known
+/// whether a release was enough.
 const RELEASE_EVERY: Duration = Duration::from_secs(6);
 
-/// How long a lack of space is reported after it last occurred. The leader retries a snapshot far more often.
+/// How long a shortage of disk space is still reported after it last occurred. The leader retries sending a snapshot at much shorter
+/// intervals, so a lasting shortage is reported without gaps.
 const SHORTAGE_HOLDS: Duration = Duration::from_secs(30);
 
 /// The disk of one member, as it was last measured.
@@ -52,7 +54,8 @@ pub struct DiskStatus {
     pub free_inodes: u64,
     /// Whether the disk has too few free bytes or inodes, or a write is waiting for space.
     pub is_low: bool,
-    /// Whether writes that need space are rejected, because this disk is low and the other voters have no majority with space.
+    /// Whether writes that need space are rejected. That is the case if this member's disk is low on space, and the other voters that have
+    /// space do not form a majority.
     pub blocks_writes: bool,
     /// Whether a write found the disk full and is waiting. The member applies nothing meanwhile.
     pub is_waiting: bool,
@@ -72,18 +75,18 @@ pub struct DiskNotice {
 pub struct Disk {
     path: PathBuf,
     member: u64,
-    /// The free space below which the disk is low. If its bytes are 0, the disk is not measured.
+    /// The amount of free space below which the disk counts as low. If its number of bytes is 0, the disk is not measured.
     threshold: Amount,
     reserve: Reserve,
     known: Mutex<DiskState>,
-    /// Whether any notice in `known` blocks writes. It is cached here because every write checks it.
+    /// Whether any member's low-disk notice (`DiskNotice`) in `known` blocks writes. It is cached here because every write checks it.
     refuses_writes: AtomicBool,
     /// The number of writes that are waiting for space.
     waiting: AtomicUsize,
     closed: AtomicBool,
     /// The start time of the log write that is in progress.
     syncing_since: Mutex<Option<Instant>>,
-    /// The number of bytes that were missing to receive the leader's state, and when that was found.
+    /// The number of bytes of disk space that this member lacked for receiving the leader's state, and when that shortage was detected.
     shortage: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -106,8 +109,8 @@ impl DiskState {
     }
 }
 
-/// On a full disk, releases enough of the reserve of the store in `data_dir` for a start. [`crate::Store::open`] does so
-/// itself; this is for a program that writes files of its own before.
+/// If the disk is full, releases enough of the reserved disk space of the store in `data_dir` for the store to start.
+/// [`crate::Store::open`] does this itself. This function is for a program that writes its own files before it opens the store.
 pub fn release_reserve_for_start(data_dir: &Path) {
     if let Some(reserve) = Reserve::find(data_dir) {
         reserve.release_if_needed(FOR_START, Amount::NONE);
@@ -157,7 +160,8 @@ impl Disk {
         Amount::new(self.threshold.bytes / 4 * 5, self.threshold.inodes / 4 * 5)
     }
 
-    /// Measures the free space, and refills or shares the reserve. Returns whether the disk is low.
+    /// Measures the free disk space, and returns whether it is low. If it is not, the reserved space is refilled. If it is, a part of the
+    /// reserve may be released for other programs.
     pub fn measure(&self) -> bool {
         let (was_low, shared_until) = {
             let known = self.known.lock();
@@ -193,7 +197,8 @@ impl Disk {
         is_low
     }
 
-    /// Sets whether this member's disk blocks writes, and expires old notices of others; returns the notice to send them.
+    /// Sets whether this member's disk blocks writes, and expires the old disk notices of other members. Returns this member's own notice,
+    /// which is to be sent to the other members.
     pub fn set_blocks_writes(&self, blocks_writes: bool) -> DiskNotice {
         let mut known = self.known.lock();
         known.own.blocks_writes = blocks_writes;
@@ -246,8 +251,8 @@ impl Disk {
             || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
     }
 
-    /// Checks with [`Self::has_space_for`] whether the leader's state fits. A lack of space is logged, and reported by
-    /// [`Self::missing_bytes`].
+    /// Returns whether the disk has room for a copy of the leader's state of `bytes` bytes, according to [`Self::has_space_for`]. A lack of
+    /// space is logged, and reported by [`Self::missing_bytes`].
     pub fn require_space(&self, bytes: u64) -> bool {
         if self.has_space_for(bytes) {
             *self.shortage.lock() = None;
@@ -266,7 +271,8 @@ impl Disk {
         false
     }
 
-    /// Returns the number of bytes that [`Self::require_space`] has recently found missing.
+    /// Returns how many more bytes of free disk space a recent call to [`Self::require_space`] needed, or 0 if there was no recent
+    /// shortage.
     pub fn missing_bytes(&self) -> u64 {
         let lately = self
             .shortage
@@ -275,7 +281,8 @@ impl Disk {
         lately.map_or(0, |(bytes, _)| bytes)
     }
 
-    /// Releases a little of the reserve to other programs whenever the disk is full, for `duration`.
+    /// For the next `duration`, makes the store release a small part of its reserved disk space to other programs whenever the disk is
+    /// full.
     pub fn share_reserve(&self, duration: Duration) {
         self.known.lock().shared_until = Instant::now() + duration;
     }
@@ -304,7 +311,8 @@ impl Disk {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Repeats a write for as long as it finds the disk full, and releases `needed` of the reserve for it.
+    /// Retries `write` for as long as it fails because the disk is full. It releases the amount `needed` from the disk reserve to make room
+    /// for the write.
     pub async fn retry<T, E: WriteError, F: Future<Output = Result<T, E>>>(
         &self,
         needed: Amount,

@@ -37,7 +37,8 @@ pub struct Engine {
     write_options: WriteOptions,
     block_cache: Option<Cache>,
     block_cache_bytes: usize,
-    /// Held while blob files are collected, which changes an option.
+    /// A lock that is held during the garbage collection of blob files. Only one collection may run at a time, because it changes a RocksDB
+    /// option.
     collecting: Mutex<()>,
     /// The first damage that a read or a write has encountered.
     damage: OnceLock<Damage>,
@@ -74,8 +75,8 @@ self_cell!(
 );
 
 impl Engine {
-    /// Opens the database in `path` for writing, which deletes every file that its manifest does not name. It is created only where
-    /// there are no rows.
+    /// Opens the database in `path` for writing. This deletes every file that the RocksDB manifest does not name. A missing database is
+    /// created only if `path` has no files that contain rows.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
         // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
         let options = Options::default().get_options_from_string("allow_fallocate=false");
@@ -156,8 +157,8 @@ impl Engine {
         Ok(Some(engine))
     }
 
-    /// Returns the first damage that any caller has encountered. It is kept here because errors lose their type on the way through openraft
-    /// and the public API.
+    /// Returns the first data corruption that any caller of the engine has encountered. It is kept in the engine because errors lose their
+    /// type when they pass through openraft and the public API.
     pub fn damage(&self) -> Option<&Damage> {
         self.damage.get()
     }
@@ -261,7 +262,7 @@ impl Engine {
         }
     }
 
-    /// Rewrites every file that may hold a removed value.
+    /// Rewrites every database file that may still contain a deleted value.
     pub fn defragment(&self) -> Result<(), EngineError> {
         self.flush()?;
         for family in Family::ALL {
@@ -291,8 +292,8 @@ impl Engine {
         self.property(&Family::ALL, "rocksdb.live-sst-files-size")
     }
 
-    /// Returns the bytes on disk, and an estimate of the live bytes among them. The estimate counts each value once, as etcd's quota does,
-    /// although `current` repeats values that the history has.
+    /// Returns the number of bytes on disk, and an estimate of how many of them are live data. The estimate counts each value once, as
+    /// etcd's quota does, although the column family `current` holds copies of values that are also in the history.
     pub fn size(&self) -> (u64, u64) {
         let sum = |families: &[Family], name: &str| self.property(families, name);
         let (memory, files, live) = (
@@ -415,7 +416,8 @@ fn get(
     )))
 }
 
-/// Visits the rows of a key range, with references resolved to their values. All results of `options` must name the same snapshot.
+/// Visits the rows of a key range. A row that holds a reference to a large value is visited with that value. `options` may be called more
+/// than once, and must return read options for the same snapshot each time.
 fn scan(
     engine: &Engine,
     options: impl Fn() -> ReadOptions,
@@ -463,7 +465,8 @@ fn scan_stored(
     rows.status().map_err(|error| engine.failed(error))
 }
 
-/// Reads without a snapshot. A row of `current` may take two reads, so only the writer of that family may read it this way.
+/// Reads directly from the database, without a snapshot. Fetching a row of the column family `current` may take two reads, with no
+/// isolation between them, so only the writer of that family may read it this way.
 impl Read for Engine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         get(self, &ReadOptions::default(), family, key)

@@ -22,7 +22,7 @@ pub enum Code {
     Unimplemented,
 }
 
-/// A request that was refused, or whose outcome is unknown.
+/// The error of a store request: the request was rejected, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     #[error("etcdserver: key is not provided")]
@@ -81,7 +81,8 @@ pub enum Error {
     /// The leader was lost while the request was in progress: whether it took effect is not known.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFailed,
-    /// The member has no connection to the leader, or the leader none to a quorum: the outcome is not known.
+    /// The request timed out while the member had no connection to the leader, or while the leader had no connection to a quorum. The
+    /// request's outcome is not known.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
     /// The request timed out because this member lags behind the leader.

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::disk::WriteError;
 
-/// Ends the process after a write that has failed.
+/// Exits the process after a failed write. `what` names the failed operation in the error message.
 pub fn end_after_write(what: &str, error: &dyn WriteError) -> ! {
     if error.is_disk_full() {
         let advice = "the disk is full: free up space and restart; no acknowledged write is lost";

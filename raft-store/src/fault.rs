@@ -47,13 +47,14 @@ thread_local! {
     pub(crate) static HAS_STORED_REFERENCE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns whether the members on this thread, which is a simulation's, have written both a compressed record and a reference.
+/// Returns whether the simulated members on this thread have used both features of the compact data format: a compressed log record, and a
+/// value stored as a reference.
 pub fn has_used_compact_format() -> bool {
     HAS_COMPRESSED.get() && HAS_STORED_REFERENCE.get()
 }
 
-/// Starts or ends a simulated power loss. While it lasts, members that stop on this thread, which is a simulation's, keep what was synced
-/// and an arbitrary part of what was not.
+/// Starts or ends a simulated power loss on the current thread, which runs a simulation. A member that stops on this thread during the
+/// power loss keeps the data that was synced, and an arbitrary part of the data that was not.
 pub fn lose_power(lost: bool) {
     POWER_IS_LOST.set(lost);
 }

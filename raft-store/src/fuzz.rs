@@ -1,7 +1,8 @@
-//! Fuzz targets for every decoder that faces the network or the disk: on arbitrary bytes, none may panic, loop or allocate memory beyond
-//! the size of its input. There is one target per decoder. A test runs each briefly, and `examples/fuzz_decoders.rs` does long runs.
+//! Fuzz targets for every decoder that reads from the network or the disk. On arbitrary bytes, no decoder may panic, loop or allocate
+//! memory beyond the size of its input. There is one target per decoder. A test runs each briefly, and `examples/fuzz_decoders.rs` does
+//! long runs.
 //!
-//! The client-facing front has its own table of the same form.
+//! The etcd API layer, which faces clients, has its own table of targets in the same form.
 
 mod cost;
 mod disk;
@@ -38,7 +39,8 @@ impl Target {
         }
     }
 
-    /// Reduces the number of inputs in the short run, for a slow decoder that works on files.
+    /// Returns this fuzz target with fewer inputs for the short fuzz run that the tests make. It is meant for slow decoders that work on
+    /// files.
     const fn slow(self) -> Self {
         Self {
             inputs: 150,

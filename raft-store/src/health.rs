@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Health {
     /// All members, this one included, in the order of their ids.
     pub members: Vec<MemberHealth>,
-    /// The election timeout in effect towards the most distant member.
+    /// The election timeout that currently applies to the member with the longest round-trip time.
     pub election_timeout: Duration,
 }
 
@@ -46,8 +46,8 @@ impl MemberHealth {
             .any(|repair| repair.finished_unix_seconds.is_none())
     }
 
-    /// Returns the paths, on the member's machine, of the old data of its [diverged](Repair::diverged) repairs, until an operator deletes
-    /// it.
+    /// Returns the paths at which this member's [diverged](Repair::diverged) repairs have kept its old data. The paths are on the member's
+    /// machine. Each is returned until an operator deletes the data.
     pub fn diverged_data(&self) -> impl Iterator<Item = &Path> {
         let diverged = self.repairs.iter().filter(|repair| repair.diverged);
         diverged.filter_map(|repair| repair.old_data.as_deref())
@@ -62,10 +62,11 @@ pub struct Repair {
     pub cause: String,
     pub started_unix_seconds: u64,
     pub finished_unix_seconds: Option<u64>,
-    /// Where the old data is, on that member's machine. None if nothing was moved, or if it has been deleted.
+    /// The path to which the repair moved the old data, on the repaired member's machine. It is `None` if nothing was moved, or if the old
+    /// data has since been deleted.
     pub old_data: Option<PathBuf>,
-    /// Whether the old data contradicted the cluster's, and so may hold acknowledged writes that the cluster lacks. The store never deletes
-    /// such data.
+    /// Whether the member's old data contradicted the cluster's data, and so may hold acknowledged writes that the cluster lacks. The store
+    /// never deletes such data.
     #[serde(default)]
     pub diverged: bool,
 }

@@ -1,42 +1,45 @@
 //! A replicated multi-version key-value store: etcd's data model over Raft (openraft) and RocksDB.
 //!
-//! This file is the crate's public API. The store knows bytes, revisions and leases; it must not know Kubernetes, nor
-//! gRPC (a front translates). No type of openraft or RocksDB leaves this crate.
+//! This file is the crate's public API. The store knows bytes, revisions and leases. It must not know Kubernetes or gRPC; a separate front
+//! end translates gRPC calls. No type of openraft or RocksDB leaves this crate.
 //!
 //! # Design
 //!
-//! **Log** (`log`). One thread drains the queue, writes once, syncs once and completes every waiter (ADR 0018). A failed fsync ends
-//! the process.
+//! **Log** (`log`). One thread takes all queued records, writes them with one write and one fsync, and then notifies every waiting caller
+//! (ADR 0018). A failed fsync ends the process.
 //!
-//! **State** (`mvcc`) is deterministic: no I/O, no clock. RocksDB's own WAL is off; after a crash the Raft log is replayed from the
-//! last flush, and nothing is served before replay has reached the saved commit index. Leases expire only through the log.
-//! Compaction moves a floor, and space comes back without a defragmentation.
+//! **State** (`mvcc`) is deterministic: it does no I/O and reads no clock. RocksDB's own WAL is off; after a crash the Raft log is replayed
+//! from the last flush, and nothing is served before replay has reached the saved commit index. Leases expire only through log entries.
+//! Compaction raises the oldest readable revision, and disk space is freed without a defragmentation.
 //!
-//! **Writes** (`store::driver`) go to the leader of one term and complete with this member's own apply. They are sent to the next
-//! leader only once it is proven that they are in no log (`store::proposals`). The ranges of a transaction are read only where a
-//! caller waits, and within a budget (`mvcc::read_budget`): a log may hold requests whose responses are larger than memory.
+//! **Writes** (`store::driver`) are sent to the leader of one term, and complete when this member has applied them. They are sent to the
+//! next leader only once it is proven that they are in no log (`store::proposals`). The ranges of a transaction are read only on the member
+//! where a caller waits for them, and within a budget (`mvcc::read_budget`), because a log may hold requests whose responses are larger
+//! than memory.
 //!
-//! **Reads** of recent rows come from memory (`mvcc::rows`). A follower asks the leader for one read index for all who wait
+//! **Reads** of recent rows come from memory (`mvcc::rows`). A follower asks the leader for one read index for all waiting reads
 //! (`store::read_index`).
 //!
-//! **Peers** (`peer`) keep one framed, pipelined stream per pair and direction (ADR 0011). `raft::membership` decides, purely,
-//! which changes of members are allowed.
+//! **Peers** (`peer`) keep one framed, pipelined stream per pair and direction (ADR 0011). `raft::membership` decides, without I/O, which
+//! membership changes are allowed.
 //!
-//! **Snapshots** (`snapshot`) stream from a pinned view while apply goes on; lagging members and backups share the format. A
-//! received or restored state is built beside the present one and installed by renaming `store.json` (ADR 0012).
+//! **Snapshots** (`snapshot`) are streamed from a pinned view of the state while entries continue to be applied. Snapshots for lagging
+//! members and for backups have the same format. A received or restored state is built beside the current one and installed by renaming
+//! `store.json` (ADR 0012).
 //!
-//! **The format** of log and state is each member's own matter (ADR 0151): messages, snapshots and hashes hold whole values. `raft::format`
-//! raises it, and `restore::convert` lowers it for version 0.4.
+//! **The on-disk format** of log and state is local to each member (ADR 0151): messages, snapshots and hashes hold whole values.
+//! `raft::format` upgrades the format, and `restore::convert` downgrades it for version 0.4.
 //!
-//! **A full disk** is not replicated (ADR 0062): `disk` holds a reserve, and `store::disk_monitor` transfers leadership.
+//! **A full disk** is a local condition that is not replicated (ADR 0062): `disk` holds a reserve of space, and `store::disk_monitor`
+//! transfers leadership.
 //!
-//! **Wrong data** is found at the start (`repair::inspect`), by the leader (`raft::verifier`) and by hashes (`raft::hash_check`).
-//! `repair::policy` decides, purely, whether and when it is replaced with the leader's (ADR 0095). `raft::relocation` keeps copies
-//! of a member out (ADR 0096).
+//! **Wrong data** is detected at startup (`repair::inspect`), by the leader (`raft::verifier`) and by comparing hashes
+//! (`raft::hash_check`). `repair::policy` decides, without I/O, whether and when it is replaced with the leader's data (ADR 0095).
+//! `raft::relocation` keeps copies of a member out of the cluster (ADR 0096).
 //!
-//! **Timers** follow the round trips that `raft::prober` measures (`raft::election`, ADR 0097).
+//! **Timers** adapt to the round-trip times that `raft::prober` measures (`raft::election`, ADR 0097).
 //!
-//! `tests/sim` runs whole clusters on one thread in virtual time (ADR 0013); `threads` is the only module that knows of it.
+//! `tests/sim` runs whole clusters on one thread in virtual time (ADR 0013); `threads` is the only module that knows of the simulation.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver`.
 

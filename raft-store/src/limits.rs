@@ -1,10 +1,10 @@
-//! Every limit of the store in one place, with its unit.
+//! All limits of the store in one place, each with its unit.
 //!
-//! A queue, cache or request without a limit here is a mistake. This module must not know who enforces the limits.
+//! Every queue, cache and request must have a limit here. This module does not depend on the code that enforces the limits.
 
 use std::time::Duration;
 
-/// Largest encoded write request, bytes (etcd's `--max-request-bytes` default: 1.5 MiB).
+/// The maximum size of an encoded write request, in bytes. It is 1.5 MiB, the default of etcd's `--max-request-bytes`.
 pub const MAX_REQUEST_BYTES: usize = 3 * 512 * 1024;
 /// Most operations in one branch of a transaction (etcd's `--max-txn-ops` default).
 pub const MAX_TXN_OPS: usize = 128;
@@ -12,18 +12,19 @@ pub const MAX_TXN_OPS: usize = 128;
 pub const MAX_TXN_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of bytes that a writing transaction may read, because all other writes wait for it.
 pub const MAX_TXN_READ_BYTES: usize = 256 * 1024 * 1024;
-/// The number of single keys that a transaction may read without its response size being measured in advance.
+/// The maximum number of single-key reads in a transaction for which the size of the response is not measured in advance.
 pub const FEW_READS: usize = 8;
-/// Total size of transaction responses that may wait for their clients, bytes; short ones are not counted.
+/// The maximum total size in bytes of the transaction responses that their clients have not received yet. Short responses are not counted.
 pub const TXN_RESPONSES_BYTES: usize = 2 * MAX_TXN_RESPONSE_BYTES;
-/// Longest lease, seconds (etcd's `MaxLeaseTTL`).
+/// The maximum time to live of a lease, in seconds (etcd's `MaxLeaseTTL`).
 pub const MAX_LEASE_TTL_SECONDS: i64 = 9_000_000_000;
 /// Most leases revoked by one proposal when many expire together.
 pub const MAX_EXPIRED_PER_PROPOSAL: usize = 256;
 
 /// The maximum number of keys that a short range may scan. Reading this many is cheaper than handing the request to another thread.
 pub const SHORT_RANGE_KEYS: usize = 500;
-/// The maximum size of the keys and values that a short range may scan, in bytes.
+/// The maximum size in bytes of the keys and values that a range read may scan and still count as short. A short range is read without
+/// handing it to another thread.
 pub const SHORT_RANGE_BYTES: usize = 256 * 1024;
 /// The size in bytes of the memory blocks that the keys and values of a range response share. Holding on to one key or value retains no
 /// more than one block.
@@ -32,9 +33,9 @@ pub const RANGE_BLOCK_BYTES: usize = 16 * 1024;
 /// The size in bytes of the chunks in which a long range is read for a client.
 pub const LONG_RANGE_PIECE_BYTES: usize = 256 * 1024;
 
-/// Most commands that share one Raft log entry.
+/// The maximum number of commands in one Raft log entry.
 pub const MAX_COMMANDS_PER_ENTRY: usize = 1024;
-/// Most bytes of commands that share one Raft log entry (one larger command still travels alone).
+/// The maximum total size in bytes of the commands that share one Raft log entry. A single command that is larger gets an entry of its own.
 pub const MAX_BYTES_PER_ENTRY: usize = 1024 * 1024;
 /// The maximum number of log entries that this member has proposed and not yet applied.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 2;
@@ -43,55 +44,64 @@ pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
-/// The batch size up to which a sole voter lingers for the next commands of the clients that were just answered together.
+/// The batch size up to which the only voter of a cluster briefly delays a log entry, to wait for the next commands of the clients that it
+/// has just answered.
 pub const GATHERED_COMMANDS: usize = 32;
 /// How long a sole voter lingers for more commands before it proposes a batch.
 pub const GATHERING_TIME: Duration = Duration::from_micros(150);
-/// The time after a batch's responses within which its clients must write again for a sole voter to linger for the others.
+/// The time limit for the next write to arrive after a batch was answered. If it arrives within this time, the only voter of a cluster
+/// waits briefly for the batch's other clients to write again, so that their writes share one log entry.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
-/// The base-2 logarithm of the longest backoff, in batches, between attempts to linger when clients do not write again in time.
+/// The base-2 logarithm of the maximum number of batches that a sole voter proposes without waiting for more commands. It backs off from
+/// waiting in this way when the clients' next writes do not arrive in time.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
-/// The longest time that a command waits for others to share its sync, whatever its caller allows.
+/// The longest time that a command waits for other commands to share its disk sync with, even if its caller allows a longer delay.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The number of delayed commands at which they are proposed without further waiting. Their callers hold connections and seats meanwhile.
+/// The number of commands waiting to be batched at which they are proposed without further delay. It is limited because their callers hold
+/// connections and flow control seats while they wait.
 pub(crate) const DELAYED_COMMANDS: usize = 8;
-/// The number of consecutive delayed commands that shared their sync with no other command, after which delays are suspended for
-/// [`DELAY_PAUSE`].
+/// A command may be delayed so that it shares a disk sync with other commands. After this many delayed commands in a row have shared their
+/// sync with none, delays are suspended for [`DELAY_PAUSE`].
 pub(crate) const DELAYS_WITHOUT_GAIN: u32 = 3;
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_secs(30);
-/// The number of commands up to which a sole voter writes its log inline, without a switch to the flusher thread.
+/// The maximum number of commands that a cluster's only voter writes to its log on the calling thread, without handing them to the flusher
+/// thread.
 pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;
-/// The mean sync time up to which a sole voter writes its log inline. With a slower disk the flusher writes, so that the member's thread
-/// can do other work.
+/// The maximum mean disk sync time at which the only voter of a cluster writes its log on the member's own thread. With a slower disk, the
+/// background flusher writes the log, so that the member's thread can do other work.
 pub const LOG_SYNC_FLUSHED_HERE: Duration = Duration::from_millis(2);
-/// The number of log syncs that an election takes: those of the votes and of the new leader, and the sync that a disk may be busy with
-/// before each.
+/// The number of consecutive log syncs that an election may have to wait for: one for the votes, one for the new leader, and before each of
+/// them a sync that the disk may already be busy with.
 pub const CANDIDACY_SYNCS: u32 = 4;
 /// The time after which a candidacy counts as failed, however slow the disks are.
 pub const LONGEST_CANDIDACY: Duration = Duration::from_secs(5);
 /// Size of one log segment, bytes.
 pub const LOG_SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
-/// The size in bytes of a short log segment, which is created when a segment is needed before a full-size spare is ready.
+/// The size in bytes of a short log segment. A short segment is created when a new segment is needed and the full-size one that is prepared
+/// in the background is not ready yet.
 pub const LOG_SHORT_SEGMENT_BYTES: u64 = 1024 * 1024;
-/// The number of bytes of a spare segment that are zero-filled at a time. The log's syncs wait behind each such write.
+/// The number of bytes that are zero-filled in one write when a log segment file is preallocated. A sync of the log has to wait for each
+/// such write.
 pub const LOG_FILL_BYTES: usize = 256 * 1024;
-/// The mean size of the log's writes, in bytes, from which a spare segment is only allocated and not filled with zeros.
+/// The threshold for the mean size of the log's writes, in bytes. At or above it, a segment file that is prepared for later use is only
+/// allocated, and not filled with zeros.
 pub(crate) const LOG_LARGE_WRITE_BYTES: u64 = 64 * 1024;
 /// The size in bytes of the smallest record of the log that is compressed.
 pub(crate) const LOG_COMPRESSED_FROM_BYTES: usize = 256;
-/// How long all members must have run a version that reads the newest data format before an existing data directory gets it. Until then,
-/// a failed upgrade is rolled back by just starting the older program.
+/// How long all members must have run a version that can read the newest data format before an existing data directory is upgraded to that
+/// format. Until then, a failed upgrade is rolled back by just starting the older program.
 pub(crate) const FORMAT_DELAY: Duration = Duration::from_secs(3600);
 /// The size in bytes above which the log's write buffer is freed after a large write has grown it.
 pub const LOG_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// The size of the cache of decoded log entries for apply and replication, in bytes.
 pub const LOG_CACHE_BYTES: usize = 4 * 1024 * 1024;
-/// The number of purged log segments that are kept for reuse. It is enough to last until the next checkpoint, because a new segment must
-/// first be filled with zeros.
+/// The number of purged log segment files that are kept for reuse. They are enough to last until the next checkpoint. Reuse is cheaper than
+/// creating a segment, which must first be filled with zeros.
 pub const LOG_SPARE_SEGMENTS: usize = LOG_SEGMENTS_PER_CHECKPOINT + 1;
 /// The number of log segments after which the state is flushed, so that the log before that checkpoint may be purged.
 pub const LOG_SEGMENTS_PER_CHECKPOINT: usize = 4;
-/// The number of log segments that are retained before a checkpoint, so that members that were offline can catch up from the log.
+/// The number of log segments older than the last checkpoint that are retained, so that members that were offline can catch up from the
+/// log.
 pub const LOG_SEGMENTS_KEPT: u64 = 3;
 
 /// The maximum number of learners that are not promoted automatically (etcd's `--max-learners` default).
@@ -105,7 +115,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub const PROPOSALS_REMEMBERED: usize = 256;
 /// The maximum size in bytes of a message from a peer that has not identified itself yet, or is not a member.
 pub const PEER_HELLO_BYTES: usize = 64 * 1024;
-/// Largest message between members, bytes.
+/// The maximum size in bytes of a message between members.
 pub const PEER_FRAME_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of concurrent calls on one connection between members.
 pub const PEER_CALLS: usize = 1_024;
@@ -128,19 +138,23 @@ pub const PEER_APPEND_BYTES: usize = 1024 * 1024;
 pub const WATCH_RING_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum number of revisions in the in-memory buffer of recent events for watchers.
 pub const WATCH_RING_REVISIONS: usize = 16_384;
-/// Revisions that may wait in one watcher's queue before it falls back to reading history.
+/// The maximum number of revisions in one watcher's queue. A watcher that falls further behind reads its events from the stored history
+/// instead.
 pub const WATCH_QUEUE_REVISIONS: usize = 1_024;
 /// The size in bytes of the events in a watcher's queue, including previous states, at which it falls back to reading history. A single
 /// revision may be larger.
 pub const WATCH_QUEUE_BYTES: usize = 4 * 1024 * 1024;
-/// Most revisions in one batch handed to a watcher.
+/// The maximum number of revisions in one batch that is delivered to a watcher.
 pub const WATCH_BATCH_REVISIONS: usize = 1_000;
-/// The size in bytes at which a batch for a watcher ends, after the revision that exceeds it.
+/// The target size of a batch of events for a watcher, in bytes. A revision is never split, so a batch ends after the revision that takes
+/// it over this size.
 pub const WATCH_BATCH_BYTES: usize = 1024 * 1024;
 
-/// The number of watchers of one change from which notifying them takes longer than making the change, so that notifications are batched.
+/// The threshold for batching watch notifications. With at least this many watchers of one change, notifying them takes longer than making
+/// the change.
 pub const WATCH_CROWD: usize = 16;
-/// How long changes with many watchers are batched before the watchers are notified. Otherwise notifying them would take all the time.
+/// How long changes that have many watchers are collected into one batch before the watchers are notified. Without this pause, the store
+/// would spend all of its time notifying watchers.
 pub const WATCH_CROWD_PAUSE: Duration = Duration::from_millis(1);
 
 /// The number of revisions that one background compaction step cleans up.
@@ -150,12 +164,12 @@ pub const COMPACTION_STEP_REVISIONS: usize = 1_000;
 pub const KNOWN_ROWS_BYTES: usize = 8 * 1024 * 1024;
 /// The size of the largest row that the row cache keeps, in bytes.
 pub const KNOWN_ROW_BYTES: usize = 64 * 1024;
-/// The number of ranges that missed the row cache which it remembers, at 4 bytes each.
+/// The number of recent range reads that the row cache remembers as misses. Each takes 4 bytes.
 pub const ASKED_RANGES: usize = 4096;
 
 /// Memory for cached RocksDB blocks, bytes.
 pub const BLOCK_CACHE_BYTES: usize = 12 * 1024 * 1024;
-/// The number of bytes written to a new RocksDB file after which they are handed to the disk.
+/// The number of bytes that RocksDB writes to a new file before it asks the kernel to write them to the disk.
 pub const FILE_SYNC_BYTES: u64 = 512 * 1024;
 /// The size of the window of consecutive rows in which tombstones are counted. A RocksDB file is compacted at once if a window has
 /// [`TOMBSTONES_IN_WINDOW`] of them.
@@ -164,15 +178,15 @@ pub const TOMBSTONE_WINDOW_ROWS: usize = 128;
 pub const TOMBSTONES_IN_WINDOW: usize = 64;
 /// The share of tombstones among all rows of a RocksDB file at which the file is compacted at once.
 pub const TOMBSTONE_SHARE: f64 = 0.5;
-/// Values of at least this size are stored in blob files, bytes.
+/// The size in bytes from which a value is stored in a RocksDB blob file.
 pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
 /// The number of bytes by which the garbage in blob files must exceed their live values before the files are rewritten.
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
-/// The amount of data removed by compactions at which the removals are flushed, in bytes.
+/// The number of bytes that compactions may remove before the removals are flushed to disk.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
-/// The number of changes removed by a compaction at which the removals are flushed, whatever their size.
+/// The number of changes that a compaction must remove for the removals to be flushed to disk, however few bytes they amount to.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
-/// RocksDB write buffer per column family, bytes.
+/// The size of RocksDB's write buffer for each column family, in bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// The size in bytes at which a snapshot block ends, after the row that exceeds it.
@@ -186,11 +200,11 @@ pub const BULK_BATCH_BYTES: usize = 1024 * 1024;
 /// The readahead size of a scan over a whole column family, in bytes.
 pub const SCAN_READAHEAD_BYTES: usize = 512 * 1024;
 
-/// Default quota of the state, bytes (etcd's `--quota-backend-bytes` default: 2 GiB).
+/// The default size quota of the state, in bytes. It is 2 GiB, like the default of etcd's `--quota-backend-bytes`.
 pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 /// The number of written bytes after which the state's size is measured again for the quota.
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
-/// Free space below which a disk is low, bytes: enough for the log and for flushes in progress.
+/// The free space, in bytes, below which a disk counts as low on space. It is enough for the log and for flushes in progress.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The number of free inodes below which a disk is low.
 pub const DISK_RESERVE_INODES: u64 = 256;
@@ -198,12 +212,12 @@ pub const DISK_RESERVE_INODES: u64 = 256;
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
-/// How long a member's notice about its disk, or its response to another member's notice, stays valid.
+/// How long a member's report of the state of its disk stays valid. A member's response to such a report stays valid for the same time.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// The interval between measurements of the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time between two automatic compactions by number of revisions (as etcd).
+/// The interval between two automatic compactions when the retention is given as a number of revisions. It is the same as in etcd.
 pub const COMPACT_REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Default time between a leader's heartbeats (etcd's default).
@@ -228,7 +242,7 @@ pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
 pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long another member may take to compute its hash.
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a start waits for the first comparison of hashes.
+/// How long a starting member waits for the first comparison of its state hash with those of other members.
 pub const HASH_CHECK_AT_START: Duration = Duration::from_secs(20);
 /// The number of past repairs that are remembered.
 pub const REPAIRS_KEPT: usize = 8;

@@ -385,7 +385,7 @@ mod tests {
     use crate::{PutResponse, RangeResponse, TxnResponse};
 
     #[test]
-    fn operations_are_counted_by_kind_also_inside_transactions() {
+    fn operations_are_counted_by_kind_including_those_inside_transactions() {
         let metrics = Metrics::default();
         let put = || PutResponse {
             revision: 2,

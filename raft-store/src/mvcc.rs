@@ -1,7 +1,7 @@
-//! The deterministic core: commands in, new state, responses and events out.
+//! The deterministic core of the store: it applies commands, and produces the new state, responses and events.
 //!
-//! No I/O but through [`engine::Read`], no clock, no randomness: every member that applies the same commands in the
-//! same order holds the same state, and a simulator can drive it from a seed. Must not know Raft or RocksDB.
+//! It does no I/O except through [`engine::Read`], reads no clock and uses no randomness. So every member that applies the same commands in
+//! the same order holds the same state, and a simulator can drive it from a seed. This module must not know Raft or RocksDB.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc`.
 
@@ -33,7 +33,7 @@ use engine::EngineError;
 pub struct RevisionBounds {
     /// The newest revision.
     pub revision: i64,
-    /// The compaction floor, or 0 if nothing has been compacted.
+    /// The revision up to which the history has been compacted, or 0 if nothing has been compacted.
     pub compacted: i64,
 }
 

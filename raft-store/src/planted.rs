@@ -25,15 +25,16 @@ pub enum Bug {
     VoteDuringRepair,
     /// A planted bug: a member without log and state is treated as a new member.
     TrustEmptiedMember,
-    /// A planted bug: old data that contradicts the cluster's raises no alarm.
+    /// A bug that tests can inject: a member whose old data contradicts the cluster's data raises no alarm.
     ForgetLostWrites,
-    /// A planted bug: a state is opened for writing although it cannot be read.
+    /// A deliberately planted bug: the member's state is opened for writing although it cannot be read.
     WriteUnverified,
     /// A planted bug: a member whose data was rolled back is stopped for a repair, whether or not any member can repair it.
     StopReverted,
     /// A planted bug: a member with a bad block stops for a repair, although the other members have no majority.
     CountAbsentVoters,
-    /// Plain Raft, as the simulation's baseline: nobody is verified or repaired. As in etcd, a member without its log does not run.
+    /// Turns off the verification and repair of members, so that the simulation runs plain Raft as a baseline. As in etcd, a member that
+    /// has lost its log does not run.
     NoDefences,
 }
 

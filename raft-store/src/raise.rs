@@ -1,4 +1,4 @@
-//! A watched number that only grows: its subscribers are woken for higher values only.
+//! A helper for a watch channel whose value only increases. Subscribers are woken only when the value becomes higher.
 
 use tokio::sync::watch::Sender;
 

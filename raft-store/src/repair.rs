@@ -29,7 +29,8 @@ pub use inspect::{Inspection, inspect};
 pub use waiting::{Contact, await_leader};
 
 const HISTORY: &str = "repairs.json";
-/// The extension of the empty marker file that flags the old data of the same name as diverged.
+/// The extension of an empty marker file. The marker has the same base name as the old data that a repair has moved aside, and records that
+/// this data had diverged from the cluster's.
 const DIVERGED: &str = "diverged";
 
 static RESTART_WANTED: AtomicBool = AtomicBool::new(false);
@@ -43,8 +44,8 @@ pub fn restart_wanted() -> bool {
 /// The kind of defect in a member's data, as `repair.json` records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
-    /// Part of the data cannot be read. Checksums keep that part from being served, so a member that nobody can repair may try to keep
-    /// running.
+    /// Part of the data cannot be read. Checksums prevent that part from being served, so the member may try to keep running if no other
+    /// member can repair it.
     Unreadable,
     /// The data can be read, but differs from the cluster's.
     Wrong,
@@ -52,7 +53,8 @@ pub enum Defect {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Marker {
-    /// The id of the member that the marker applies to. A reset gives the directory to another member, which invalidates the marker.
+    /// The id of the member that this repair marker applies to. A cluster reset gives the data directory a new member id, which invalidates
+    /// the marker.
     member: u64,
     number: u64,
     defect: Defect,
@@ -61,7 +63,7 @@ struct Marker {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
-    /// The number of the last repair that replaced the data.
+    /// The sequence number of the last repair that replaced the member's data.
     number: u64,
     repairs: Vec<Repair>,
 }
@@ -73,8 +75,8 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
     }
 }
 
-/// Flags in `repairs` all old data that has a diverged marker file, which raises the alarm for it. The list of repairs may have been lost,
-/// or rewritten by version 0.4.
+/// Marks a repair in `repairs` as diverged if its old data in `directory` has a `diverged` marker file, and adds the repair if it is not
+/// listed. This raises the alarm for that data again, in case the list of repairs was lost or was rewritten by version 0.4.
 fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Repair>) {
     // The folder may be the file system's own, which only root can read.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -100,7 +102,8 @@ fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Re
     }
 }
 
-/// Returns the path to which a repair has moved the old data, if `data_dir` holds only what that repair has received so far.
+/// Returns the path to which an unfinished repair has moved the member's old data. Returns `None` unless `data_dir` is still being filled
+/// by such a repair.
 pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
     let marker = read_marker(data_dir).ok()??;
     marker
@@ -150,8 +153,8 @@ impl Repairs {
         self.marker.lock().is_some()
     }
 
-    /// Returns the repair number, which changes whenever the data is replaced. What other members remember about the data is valid only for
-    /// the same number.
+    /// Returns a number that changes whenever a repair replaces this member's data. What other members have recorded about this member's
+    /// data is valid only while the number stays the same.
     pub fn number(&self) -> u64 {
         self.history.lock().number
     }
@@ -168,8 +171,8 @@ impl Repairs {
         repairs
     }
 
-    /// Records in memory only that a repair is needed. That is enough for a defect that every start detects again, and an operator who
-    /// restores missing files then needs no repair.
+    /// Records that a repair is needed, but only in memory and not on disk. That is enough for a defect that is detected again at every
+    /// start. It also means that no repair runs if an operator restores the missing files before the next start.
     pub fn note(&self, defect: Defect, cause: &str) {
         let mut number = self.number() + 1;
         while self.old_data(number).exists() {
@@ -183,7 +186,7 @@ impl Repairs {
         });
     }
 
-    /// Makes the next start repair the member.
+    /// Records `defect` in a marker file, so that the member is repaired at its next start.
     pub fn require(&self, defect: Defect, cause: &str) {
         self.note(defect, cause);
         match self.save_marker() {
@@ -194,7 +197,8 @@ impl Repairs {
         }
     }
 
-    /// Moves the log and the state aside, and creates an empty log that follows the leader that ordered the repair. Neither may be open.
+    /// Moves the member's log and state to a directory for old data, and creates an empty log with a vote for the leader that ordered the
+    /// repair. The log and the state must both be closed.
     pub fn move_aside(&self, order: RepairOrder) -> Result<(), OpenError> {
         let aside = {
             let mut marker = self.marker.lock();
@@ -259,7 +263,7 @@ impl Repairs {
             .try_for_each(|directory| File::open(directory)?.sync_all())
     }
 
-    /// Finishes the repair, once the member durably has everything that it may ever have acknowledged.
+    /// Marks the pending repair as finished. Call it once the member has durably stored everything that it may ever have acknowledged.
     pub fn finish(&self) -> io::Result<()> {
         let marker = self.marker.lock().clone().expect("a repair is pending");
         self.history.lock().number = marker.number;
@@ -323,7 +327,8 @@ impl Repairs {
         }
     }
 
-    /// Rewrites a deleted identity file, and reports a deleted state as damage. This call blocks.
+    /// Checks the data directory for deleted files. Writes the identity file `store.json` again if it was deleted, and returns a `Damage`
+    /// if the member's state was deleted. This call blocks.
     pub fn check_directory(&self) -> Option<Damage> {
         const CAUSE: &str = "store.json was deleted, and was written back";
         let (state, is_deleted) = (self.data_dir.state(), self.data_dir.state_is_deleted());
@@ -347,7 +352,8 @@ impl Repairs {
         Ok(())
     }
 
-    /// Ends the process after a failed write of the state. If damage is the cause, the next start repairs it.
+    /// Exits the process after a write to the state database has failed. If damaged data is the cause, the member is repaired at its next
+    /// start.
     pub fn end_process(&self, what: &str, error: &EngineError) -> ! {
         if let Some(damage) = error.damage() {
             self.require(Defect::Unreadable, &damage.to_string());

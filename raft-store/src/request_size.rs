@@ -134,7 +134,8 @@ mod tests {
 
     use super::*;
 
-    /// Asserts that the size of `command` is that of a log entry that holds `message` in a field of its own.
+    /// Asserts that the computed request size of `command` equals the size of a protobuf log entry that holds `message` as one of its
+    /// fields.
     fn check(command: &Command, message: &impl Message) {
         let expect = HEADER + delimited(message.encoded_len());
         assert_eq!(request_size(command), expect, "{command:?}");

@@ -287,7 +287,7 @@ fn init_new_cluster(
     Ok(())
 }
 
-/// Gives the state the members of a new cluster, and makes it durable.
+/// Replaces the membership in the restored state with the `members` of the new cluster, and flushes the state to disk.
 fn adopt_members(
     engine: &Engine,
     writes: &mut WriteSet,

@@ -73,16 +73,16 @@ pub struct Store {
     uses_reserve: bool,
     /// The number of bytes by which this handle's requests may exceed the configured size limit.
     extra_request_bytes: usize,
-    /// How long this handle's writes may wait for others to share their sync.
+    /// How long a write through this handle may be delayed so that it can share one fsync with other writes.
     max_delay: Duration,
-    /// The version of the auth rows that has authorized the requests of this handle.
+    /// The version of the stored users and roles against which this handle's requests were authorized.
     auth_version: u64,
 }
 
 struct Inner {
     node: Node,
     view: Arc<ArcSwap<Applied>>,
-    /// The row cache of the view.
+    /// The cache of recently used rows that reads of the applied state go through.
     rows: Arc<Mutex<Rows>>,
     proposals: Arc<Proposals>,
     read_index: ReadIndex,
@@ -122,10 +122,10 @@ impl Drop for Inner {
 }
 
 impl Store {
-    /// Opens or creates the member in `config.data_dir` and returns once it may serve: after replay of everything
-    /// that was committed, and, as the only member, as leader.
+    /// Opens or creates the member in `config.data_dir`, and returns once it is ready to serve. By then it has replayed all committed
+    /// entries and, if it is the only member, has become the leader.
     ///
-    /// A member whose data is wrong is repaired first, and waits for as long as the others have no healthy majority.
+    /// A member whose data is wrong is repaired first. That repair waits until the other members have a healthy majority.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
     pub fn open(config: Config) -> BoxFuture<'static, Result<Store, OpenError>> {
         Self::open_with(config, Options::default())
@@ -268,7 +268,8 @@ impl Store {
         }
     }
 
-    /// Responds to a put before anything is committed. This is a bug that is planted on purpose, for testing the checkers.
+    /// Responds to a put immediately, before the put is committed. This is a deliberate bug, for testing that the consistency checkers
+    /// detect it.
     fn put_some_time(&self, request: PutRequest) -> PutResponse {
         let store = self.clone();
         tokio::spawn(async move { store.propose(Command::Put(request)).await });
@@ -307,8 +308,8 @@ impl Store {
         reached.map(drop).map_err(|_| Error::Stopped)
     }
 
-    /// Returns a handle to the same member for a write to which the host program has added `bytes` that must not count against
-    /// `max_request_bytes`.
+    /// Returns a handle to the same member whose writes may exceed `max_request_bytes` by `bytes`. It is for a write to which the embedding
+    /// program has added that many bytes of its own.
     pub fn with_extra_request_bytes(&self, bytes: usize) -> Store {
         Store {
             extra_request_bytes: bytes,
@@ -316,8 +317,9 @@ impl Store {
         }
     }
 
-    /// Returns a handle to the same member whose writes may wait up to `max_delay`, and at most a second, for a later write of this member.
-    /// They then share its sync. As always, a write is acknowledged only once it is durable.
+    /// Returns a handle to the same member through which writes may be delayed by up to `max_delay`, but at most a second. A delayed write
+    /// waits for a later write of this member, so that both share one disk sync. As always, a write is acknowledged only once it is
+    /// durable.
     pub fn with_max_delay(&self, max_delay: Duration) -> Store {
         Store {
             max_delay,
@@ -339,7 +341,8 @@ impl Store {
             .await
     }
 
-    /// ReadIndex: a revision at least as new as every write acknowledged before the call, applied on this member.
+    /// Returns a revision that is at least as new as every write acknowledged before the call, using Raft's ReadIndex. It waits until this
+    /// member has applied that revision.
     pub async fn read_index(&self) -> Result<i64, Error> {
         self.inner.read_index.wait().await?;
         Ok(self.revision())
@@ -355,7 +358,8 @@ impl Store {
         self.inner.view.load().horizon.compacted
     }
 
-    /// Watches the applied revision; each is published after its events were handed to the watchers' queues.
+    /// Returns a receiver of the store's applied revision. Each revision is published only after its events were handed to the watchers'
+    /// queues.
     pub fn applied(&self) -> Receiver<i64> {
         self.inner.hub.dispatched()
     }
@@ -402,7 +406,7 @@ impl Store {
         ))
     }
 
-    /// Hash of keys and history at `revision` (0 = newest).
+    /// Returns a hash of the keys and their history at `revision`. A `revision` of 0 means the newest one.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error> {
         crate::raft::hash_kv(self.inner.view.load_full(), revision).await
     }
@@ -448,7 +452,8 @@ impl Store {
         }
     }
 
-    /// The store's metrics as of now, to be registered with whoever serves them.
+    /// Updates the store's gauges to their current values, and returns its metrics. The caller registers them with the registry that it
+    /// serves.
     pub fn metrics(&self) -> &Metrics {
         let (metrics, gauge) = (&self.inner.metrics, |count: usize| count as i64);
         self.inner.hub.measure();

@@ -17,7 +17,7 @@ thread_local! {
     static WRITES_FAIL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes the members that are opened on this thread from now on use no other thread.
+/// Turns on simulation for this thread: members that are opened on it from now on run all their work on this thread.
 pub fn simulate() {
     SIMULATED.set(true);
 }
@@ -32,17 +32,18 @@ pub fn slow_disk(factor: u32) {
     SLOWNESS.set(factor);
 }
 
-/// Sets whether the simulated disk of the code that runs next hangs.
+/// Sets whether simulated disk operations on this thread hang from now on.
 pub fn hang_disk(hung: bool) {
     HUNG.set(hung);
 }
 
-/// Sets whether the simulated disk of the code that runs next reports that it has no free space.
+/// Sets whether the simulated disk reports that it has no free space. The setting applies to all code that runs on this thread afterwards.
 pub fn fill_disk(full: bool) {
     FULL.set(full);
 }
 
-/// Sets whether writes to the log and the state fail for lack of space, on the simulated disk of the code that runs next.
+/// Sets whether writes to the log and the state fail with a simulated "disk full" error. The setting applies to the code that runs next on
+/// this thread.
 pub fn fail_writes(fail: bool) {
     WRITES_FAIL.set(fail);
 }
@@ -93,7 +94,7 @@ pub fn spawn_blocking<T: Send + 'static>(
     })
 }
 
-/// A future that runs beside everything else: on a thread and a runtime of its own.
+/// A handle to a future that runs in the background, on its own thread with its own async runtime.
 pub enum Background {
     Thread(std::thread::JoinHandle<()>),
     Task(JoinHandle<()>),

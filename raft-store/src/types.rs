@@ -31,7 +31,7 @@ pub struct KeyRange {
     pub end: RangeEnd,
 }
 
-/// Where a range ends.
+/// The end of a key range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum RangeEnd {
     /// The range holds only its start key.
@@ -132,7 +132,7 @@ pub enum SortOrder {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeRequest {
     pub range: KeyRange,
-    /// Most keys to return, 0 = no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: i64,
     /// The revision at which to read the keys; 0 or less means the newest.
     pub revision: i64,
@@ -322,7 +322,7 @@ pub struct LeaseRevokeResponse {
 pub struct LeaseKeepAliveResponse {
     pub revision: i64,
     pub id: i64,
-    /// New time to live, seconds; 0 if the lease does not exist.
+    /// The lease's new time to live in seconds, or 0 if the lease does not exist.
     pub ttl: i64,
 }
 
@@ -373,7 +373,7 @@ impl Event {
 #[derive(Clone, Debug, Default)]
 pub struct WatchRequest {
     pub range: KeyRange,
-    /// First revision to deliver; 0 = from now on (the current revision + 1); may be in the future.
+    /// The first revision to deliver, which may be in the future. 0 means the revision after the current one.
     pub start_revision: i64,
     /// Whether to fill in `prev_kv` also for events that are read from history.
     pub prev_kv: bool,
@@ -472,7 +472,7 @@ pub struct Status {
     pub raft_applied_index: u64,
     pub revision: i64,
     pub compacted_revision: i64,
-    /// Bytes of the data directory's state.
+    /// The size in bytes of the state database in the data directory.
     pub db_size: u64,
     /// An estimate of the bytes of live data in the state.
     pub db_size_in_use: u64,

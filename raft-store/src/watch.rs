@@ -1,7 +1,7 @@
-//! Watches: delivers applied changes to each watcher in order, without losing any and without blocking anyone.
+//! Watches: delivers applied changes to each watcher in order, without losing any and without blocking writers or other watchers.
 //!
 //! `ring` keeps recent revisions, `index` finds the watchers of a key, `hub` dispatches events, `history` reads older events, and `watcher`
-//! is the receiving end. This module must not know Raft.
+//! is the receiving end. This module does not depend on Raft.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/watchable_store.go`.
 

@@ -30,7 +30,7 @@ fn parse_line(arguments: &[&str], environment: &[(&str, &str)]) -> (String, Flag
 }
 
 #[test]
-fn flags_are_read_as_go_reads_them() {
+fn etcd_flags_are_parsed_with_the_syntax_of_the_go_flag_package() {
     let check = |arguments: &[&str], expect: &str| {
         assert_eq!(parse_line(arguments, &[]).0, expect, "{arguments:?}");
     };

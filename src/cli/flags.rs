@@ -1,5 +1,5 @@
-//! Describes clap's flags to the crate `flag-sources`, which translates configuration files and the settings of k3s and etcd into those
-//! flags.
+//! Converts clap's definitions of the command-line flags into the descriptions that the crate `flag-sources` needs. That crate translates
+//! configuration files and the settings of k3s and etcd into those flags.
 
 use std::any::TypeId;
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn false_in_the_file_disables_every_flag_that_may_be_on_by_default() {
+    fn false_in_the_config_file_disables_every_flag_that_may_be_on_by_default() {
         let command = crate::cli::subcommand("server");
         let server = describe(&command);
         for flag in command.get_arguments() {

@@ -1,4 +1,4 @@
-//! Shapes the help: commands in groups, examples, and only the common flags under `-h`.
+//! Lays out the command-line help. It lists the commands in groups, adds examples, and shows only the common flags under `-h`.
 
 use clap::{Command, CommandFactory};
 

@@ -17,7 +17,8 @@ use super::flags::describe;
 use super::kubelet::LABEL_RULES;
 use super::subcommand;
 
-/// The flags that clap takes as text, and that the cluster's settings parse.
+/// The flags whose values clap accepts as plain text, because the code for the cluster's settings parses them. They hold addresses, or
+/// ranges of addresses or ports.
 const RANGES: [&str; 5] = [
     "cluster-cidr",
     "cluster-dns",
@@ -63,7 +64,8 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
     arguments.filter_map(problem).collect()
 }
 
-/// Returns why `value` is malformed for one of the cluster's settings, if it is. Whether it suits the others is checked at the start.
+/// Returns why `value` is malformed for the cluster setting `name`, or `None` if it is well-formed. Its consistency with the other settings
+/// is checked later, when the server starts.
 fn syntax_error(name: &str, value: &str) -> Option<String> {
     let mut values = ClusterSettings::new(&Values::new(), false)
         .ok()?

@@ -81,7 +81,8 @@ pub fn parse_flags(
     )
 }
 
-/// Parses a command that takes a role. `install` and `check` start from the installed configuration, unless another file is named.
+/// Parses the command line of a subcommand that takes a role, such as `server` or `agent`. `install` and `check` start from the installed
+/// configuration file, unless `named` gives another file.
 fn parse_with_role(
     mut arguments: Vec<OsString>,
     named: Option<PathBuf>,
@@ -161,7 +162,7 @@ pub fn subcommand(name: &str) -> clap::Command {
     found.expect("callers name a subcommand")
 }
 
-/// The configuration file that a flag or k3s' variable names.
+/// Returns the path of the configuration file from the flag `--config` or `-c`, or else from the environment variable `K3S_CONFIG_FILE`.
 fn file_of(arguments: &[OsString], environment: &Environment) -> Option<PathBuf> {
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -218,7 +219,8 @@ fn gather(
     Ok(line)
 }
 
-/// Parses the translated flags in `line` with clap. `head` is the command line up to the role.
+/// Parses a command line with clap. `head` is the start of the command line, up to the subcommand such as `server` or `agent`. `line` has
+/// the flags that follow, already translated from k3s's flags to Xebec's.
 fn parse_line(head: &[OsString], line: k3s::Line) -> Result<Cli> {
     let matches = help::command().try_get_matches_from(head.iter().chain(&line.arguments));
     let matches =

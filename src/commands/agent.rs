@@ -78,8 +78,8 @@ pub(super) fn token(args: &AgentArgs) -> Result<Option<TokenSource>> {
     }))
 }
 
-/// Enrolls the agent, after waiting for the data directory, an address and, at the first start, a master. The directory counts as in use
-/// while the returned file is open.
+/// Enrolls the agent in the cluster. It first waits for the data directory, for an IP address and, at the first start, for a master. The
+/// returned file marks the data directory as in use for as long as it is open.
 async fn enroll(
     args: &AgentArgs,
     node_name: String,

@@ -1,4 +1,4 @@
-//! `xebec cluster-dns`: the DNS process of a node. The node agent starts it and reads its log; nobody else does.
+//! `xebec cluster-dns`: the DNS process of a node. Only the node agent starts it and reads its log.
 
 use anyhow::Result;
 use tracing::level_filters::LevelFilter;

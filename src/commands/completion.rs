@@ -1,4 +1,5 @@
-//! `xebec completion`: clap's script for commands and flags, which first asks `xebec complete` for names from the cluster.
+//! The command `xebec completion`, which prints a shell completion script. The script first calls `xebec complete` to complete names from
+//! the cluster, and otherwise uses clap's completion of commands and flags.
 
 mod wanted;
 
@@ -71,8 +72,8 @@ pub fn script(shell: Shell) -> Result<()> {
     Ok(())
 }
 
-/// Prints the completions of the last word. It fails only if that word is not a name from the cluster; if the cluster is unreachable it
-/// succeeds, so that the shell does not offer file names instead.
+/// Prints the names from the cluster that complete the last of the `words`. It fails only if no name from the cluster is expected at that
+/// position. If the cluster is unreachable, it succeeds without output, so that the shell does not offer file names instead.
 pub async fn names(words: &[String]) -> Result<()> {
     let Some(question) = Question::of(words) else {
         bail!(ExitStatus(1));

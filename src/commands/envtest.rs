@@ -1,4 +1,5 @@
-//! `xebec envtest`, and the two programs of the folder that it prints.
+//! Implements `xebec envtest`, which prints the path of an envtest assets folder, and the stand-ins for `etcd` and `kube-apiserver` in that
+//! folder.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;

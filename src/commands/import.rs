@@ -1,4 +1,4 @@
-//! `xebec import`: one pass from another cluster's datastore into a first master's data directory (ADR 0092).
+//! `xebec import`: copies another cluster's datastore, in one pass, into the data directory of a new cluster's first master (ADR 0092).
 
 mod progress;
 mod source;

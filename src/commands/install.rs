@@ -1,4 +1,5 @@
-//! `xebec install`: gives the installer the flags of a role, and the checks to run first.
+//! `xebec install`: passes the flags of the chosen role (server, agent or witness) to the installer, together with the preflight checks
+//! that it runs first.
 
 use anyhow::Result;
 use installer::{check, install};

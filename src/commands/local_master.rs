@@ -1,4 +1,4 @@
-//! The master on this machine, for commands that work on its data directory: installed as a service, or not.
+//! Finds the master on this machine for commands that work on its data directory. The master may or may not be installed as a service.
 
 use std::path::{Path, PathBuf};
 

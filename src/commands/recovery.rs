@@ -20,7 +20,8 @@ use crate::cli::continuous_backup::MomentArgs;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
 use crate::cli::s3::S3Args;
 
-/// The lifetime of the token that a rejoin creates. It allows for a master that is not installed as a service being started by hand.
+/// The lifetime of the join token that a rejoin creates. It leaves enough time to start the master by hand if it is not installed as a
+/// service.
 const TOKEN_TTL: &str = "1h";
 
 pub async fn run(args: RecoveryArgs) -> Result<()> {
@@ -142,8 +143,8 @@ fn print_next_steps(aside: Option<&Path>) {
     );
 }
 
-/// Prints the condition under which the restored master replaces the original cluster rather than running a copy. The outcome is not known
-/// yet, because only the master's start knows its name and address.
+/// Prints the condition under which the restored master replaces the original cluster rather than running a copy of it. Which of the two
+/// happens is not known yet, because the master's name and address are determined only when it starts.
 fn explain_copy(former: &[raft_store::Member]) {
     if former.is_empty() {
         return;

@@ -1,4 +1,5 @@
-//! `xebec secrets-encrypt`: the keys that encrypt Secrets at rest. The server does the work.
+//! `xebec secrets-encrypt`: shows and rotates the keys that encrypt Secrets at rest. The command only sends a request, and the API server
+//! does the work.
 
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets::NOTHING};

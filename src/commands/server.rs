@@ -49,7 +49,8 @@ struct ResolvedConfig {
     node_ip: IpAddr,
     /// The checks of this master.
     health: Health,
-    /// The health checks of the master's node. Their failures are no reason to send API requests to another master.
+    /// The health checks of the master's own node agent. They are separate from the master's checks, because their failure is no reason to
+    /// send API requests to another master.
     node_health: Health,
     fenced: masters::Fenced,
     bucket: Option<backups::Bucket>,
@@ -59,8 +60,8 @@ struct ResolvedConfig {
 /// The reason why a running master stops without an error.
 enum End {
     Signal,
-    /// The master must restart, because its address or the cluster's features have changed. Both are used in too many places to change
-    /// while it runs.
+    /// The master must restart, because its address or the cluster's features have changed. Neither can be changed in a running master,
+    /// because too many components use them.
     Restart,
 }
 
@@ -138,7 +139,7 @@ fn load_under_current_features(args: &ServerArgs) -> Result<(Security, Option<ba
     Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
 
-/// Validates the master's addresses for `xebec check`, as a start does once it knows its address.
+/// Validates the master's addresses for `xebec check`. A starting master makes the same checks once it knows its own address.
 pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     let settings = args.expected_settings()?;
     let Some(own) = address::fixed(args).or_else(|| args.address_search().find()) else {
@@ -442,8 +443,8 @@ fn notify_of_reset(
     ));
 }
 
-/// Starts the task that renews certificates. It starts before there is a quorum, because the other members reject a certificate that a
-/// clock jump has made expire.
+/// Starts the task that renews certificates. It must start before the store has a quorum: if a clock jump has made this member's
+/// certificate expire, the other members reject the member until the certificate is renewed.
 fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
     let check = health.check("certificate-renewal", TASK_FIX);
     let renew = move || pki.clone().keep_renewed(health.clone());
@@ -511,7 +512,7 @@ fn keep_heartbeat(
     }))
 }
 
-/// Waits for a quorum, and then learns the other masters' versions and the keys that were rotated meanwhile.
+/// Waits for a quorum, loads the CA and keys if they were rotated while this master was down, and returns the masters' versions.
 async fn catch_up(
     args: &ServerArgs,
     resolved: &ResolvedConfig,

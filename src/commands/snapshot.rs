@@ -131,7 +131,7 @@ fn table(columns: [(&str, String); 4]) -> String {
     format!("{line}\n{titles}\n{line}\n{row}\n{line}")
 }
 
-/// A size as etcdutl shows it: powers of 1000, two digits.
+/// Formats a size as etcdutl does: in units that are powers of 1000, with one decimal place for values below 10, such as `1.5 MB`.
 fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
     let (mut value, mut unit) = (bytes as f64, 0);
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initial_clusters_and_sizes_use_etcds_formats() {
+    fn initial_cluster_is_parsed_and_sizes_are_printed_as_by_etcdutl() {
         let parsed = parse_cluster("a=http://x:1,b=http://y:1,a=http://x:2").expect("it is valid");
         assert_eq!(parsed["a"], ["http://x:1", "http://x:2"]);
         assert_eq!(parsed["b"], ["http://y:1"]);

@@ -169,7 +169,8 @@ fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     Ok((config, options))
 }
 
-/// Returns the listeners for clients, followed by those that serve only metrics and health.
+/// Returns the listeners for clients, followed by those that serve only metrics and health. The flag of each listener is `true` if it is of
+/// the second kind.
 fn listeners(args: &StoreArgs) -> Result<Vec<(Listener, bool)>> {
     let of = |flag: &'static str, urls: &[String], metrics_only| {
         let parse = |url: &String| {

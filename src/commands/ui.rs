@@ -1,4 +1,4 @@
-//! `xebec ui`: serves the page on loopback, and opens it.
+//! The command `xebec ui`, which serves the web UI on the loopback address and opens it in a browser.
 
 use std::io::Write;
 use std::net::Ipv4Addr;

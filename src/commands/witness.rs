@@ -1,4 +1,4 @@
-//! `xebec witness`: a member of the masters' store, and nothing else.
+//! The command `xebec witness`, which runs a member of the masters' datastore and no other component.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -86,7 +86,8 @@ async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Healt
     address
 }
 
-/// Reports readiness once the witness votes and has caught up. Returns only if the masters' version is too far from its own.
+/// Reports the witness as ready once it is a voting member and has caught up. It then runs forever. It returns, with an error, only if the
+/// masters' Xebec version is too far from the witness's.
 async fn announce(store: &Store, name: &str, health: &Health, quorum: &Check) -> Result<()> {
     while !quorum.passes() {
         health.changed_from(&health.problems()).await;

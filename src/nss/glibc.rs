@@ -1,4 +1,5 @@
-//! The calls into glibc. `build.rs` has the linker send every call of `getaddrinfo` here, also those of dependencies.
+//! The FFI calls into glibc's name resolution. `build.rs` makes the linker redirect every call of `getaddrinfo` to this module, including
+//! calls from dependencies.
 #![expect(unsafe_code, reason = "glibc's resolver has no safe binding")]
 
 use std::ffi::{CStr, CString, c_char, c_int};

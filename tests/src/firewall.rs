@@ -1,4 +1,4 @@
-//! The real ufw on a host, with a configuration of its own. Needs root.
+//! Runs the real ufw firewall on a test host, with a private configuration directory. Needs root.
 
 use anyhow::{Context, Result, ensure};
 use testbed::{Host, Network, cache, run};
@@ -8,7 +8,8 @@ use crate::pages::block;
 /// The address range of the machines in the manual's examples.
 const EXAMPLE_RANGE: &str = "192.0.2.0/24";
 
-/// A script that does what the installation of ufw's package does, in the directory `$1`. It leaves the machine's sysctls alone.
+/// A script that installs ufw into the directory `$1` from its unpacked package in `$2`, as the package's installation would. It configures
+/// ufw not to change the machine's sysctls.
 const INSTALL: &str = r#"cp -a "$2/." "$1"; cd "$1"
     cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf etc/ufw/; sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' etc/default/ufw"#;
 const UFW: &str = r#"root=$1; ufw() { PYTHONPATH=$root/usr/lib/python3/dist-packages python3 "$root/usr/sbin/ufw" --rootdir="$root" --datadir="$root" "$@"; }"#;

@@ -97,7 +97,8 @@ impl IdentityProvider {
         self.state().token(algorithm, claims)
     }
 
-    /// Writes, or rewrites, the file of a flag. Returns `--FLAG=FILE`.
+    /// Writes `content` to a file named after the command-line flag `flag`, replacing any earlier content. Returns the argument
+    /// `--FLAG=FILE`.
     pub fn flag(&self, flag: &str, content: impl ToString) -> Result<String> {
         let file = self.certificates.path(flag);
         std::fs::write(&file, content.to_string())?;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use testbed::repository;
 
-/// Pages and headings whose commands need the installed service. `tests/install/procedures.rs` runs them.
+/// The manual's procedures whose commands need Xebec installed as a service, each as a page and a heading. `tests/install/procedures.rs`
+/// runs them.
 const PROCEDURES: [(&str, &str); 7] = [
     ("docs/backups.md", "Take a snapshot now"),
     ("docs/backups.md", "Restore"),
@@ -16,7 +17,8 @@ const PROCEDURES: [(&str, &str); 7] = [
     ("docs/operations.md", "Make new CAs"),
 ];
 
-/// Pages and headings whose commands need an installed witness. `long/install/witness.rs` runs them.
+/// The sections of the manual whose commands need an installed witness, each as its page and heading. `long/install/witness.rs` runs these
+/// commands.
 const WITNESS: [(&str, &str); 2] = [
     ("docs/ha.md", "Add a witness"),
     ("docs/ha.md", "Remove or replace the witness"),
@@ -70,7 +72,8 @@ pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless a test has run every command in the manual that needs the installed service.
+/// Fails unless `run`, the set of commands that the tests have run, includes every command in the manual's procedures that need Xebec
+/// installed as a service.
 pub fn no_procedure_left_out(run: &BTreeSet<String>) -> Result<()> {
     let mut procedures = PROCEDURES.into_iter();
     procedures.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use testbed::{Kubectl, contains, eventually};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that the connectivity check waits for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The manifest of a web server on every node, with a Service in front.

@@ -18,7 +18,7 @@ const CLOSE: u8 = 8;
 ///
 /// # Errors
 ///
-/// The server does not accept the WebSocket upgrade, or chooses another protocol.
+/// Fails if the server does not accept the WebSocket upgrade, or chooses another protocol.
 pub async fn websocket_messages(
     client: &Client,
     path: &str,

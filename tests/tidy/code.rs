@@ -7,7 +7,8 @@ use crate::{files, identifiers, report};
 /// The maximum number of lines in a file. Most files are much shorter.
 const MAX_LINES: usize = 600;
 
-/// The places where an error may be a `String`, because its text is upstream's and is sent to a client unchanged.
+/// The path prefixes of the source files that may use `String` as an error type, because their error messages are copied from upstream and
+/// sent to clients unchanged.
 const UPSTREAM_TEXTS: &[&str] = &[
     "control-plane/admission/src/interfaces.rs",
     "control-plane/admission/src/plugins/",
@@ -75,7 +76,7 @@ fn source_code_tests_a_bool_with_if_instead_of_match() {
 /// Checks that all whole-system tests are in one program. Each additional program would be linked separately, and would run outside the
 /// sandbox of `.config/nextest.toml`.
 #[test]
-fn one_program_holds_the_whole_system_tests() {
+fn all_system_tests_are_modules_of_one_test_binary() {
     let all = files(&[".rs"]).into_iter();
     let apart = all.filter(|file| {
         file.path.starts_with("tests/tests/") && !file.path.starts_with("tests/tests/system/")
@@ -130,8 +131,8 @@ fn count_identifiers<'a>(lines: impl Iterator<Item = (usize, &'a str)>) -> HashM
     counts
 }
 
-/// The compiler finds only the unused functions that are private to their crate, so this test looks for the public ones. A function of the
-/// product needs a caller in the product.
+/// Checks that every public function has a caller, because the compiler reports only unused functions that are private to their crate. For
+/// a function in production code, a caller in test code does not count.
 #[test]
 fn public_functions_have_a_caller() {
     let sources = files(&[".rs"]);
@@ -168,7 +169,7 @@ fn public_functions_have_a_caller() {
 /// Checks that only the crate `features` holds the number of a Kubernetes version, so that a new version needs no search through all
 /// crates. Comments and tests may name a version.
 #[test]
-fn only_the_crate_features_holds_the_number_of_a_kubernetes_version() {
+fn kubernetes_version_numbers_are_hard_coded_only_in_the_features_crate() {
     const EXEMPT: [&str; 5] = [
         "lib/features/",
         "raft-store/",

@@ -8,7 +8,8 @@ const STORE: &[&str] = &["raft-store", "etcd-api", "openraft", "rocksdb"];
 const KUBERNETES: &[&str] = &["k8s-openapi", "kube", "api-machinery"];
 const IO: &[&str] = &["tokio", "hyper", "axum"];
 
-/// The folders of crates, what they must not depend on (also through other crates of ours), and why.
+/// The forbidden dependencies. Each row holds a directory of crates, the crates that they must not depend on (even indirectly through other
+/// workspace crates), and the reason.
 const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     (
         "raft-store",
@@ -265,7 +266,7 @@ fn root_names(file: &File, path: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_modules_of_the_node_form_no_cycle() {
+fn modules_in_the_node_crates_have_no_import_cycles() {
     let mut imports = BTreeSet::new();
     for file in files(&[".rs"])
         .iter()

@@ -1,4 +1,4 @@
-//! Code and docs use the words that a Kubernetes engineer searches for.
+//! Checks that code and docs use the terms that a Kubernetes engineer would search for, by rejecting a list of banned words.
 
 use crate::{files, report};
 

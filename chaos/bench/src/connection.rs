@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Kubeconfig;
 
-/// One connection; clones share it.
+/// One HTTP connection to the API server. Clones share the connection.
 #[derive(Clone)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -116,7 +116,7 @@ impl Connection {
         Ok(sender.send_request(request.body(Full::new(body))?).await?)
     }
 
-    /// Sends a request; anything but success is an error.
+    /// Sends a request with the content type `kind`, and returns the response's body. Any status other than 2xx is an error.
     async fn succeed(
         &self,
         method: Method,

@@ -22,12 +22,12 @@ pub fn anonymous(pids: &[u32]) -> Result<u64> {
     Ok(sum(pids, "status", "RssAnon:")? * 1024)
 }
 
-/// Bytes that the processes have written to disk since they started.
+/// Returns the total number of bytes that the processes have written to disk since they started.
 pub fn written(pids: &[u32]) -> Result<u64> {
     sum(pids, "io", "write_bytes:")
 }
 
-/// How often the processes' current threads have gone to sleep, and so have been woken.
+/// Returns the total number of wakeups of the processes' current threads, counted as their voluntary context switches.
 pub fn wakeups(pids: &[u32]) -> Result<u64> {
     let mut count = 0;
     for pid in pids {

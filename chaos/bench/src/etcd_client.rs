@@ -1,4 +1,5 @@
-//! A lean gRPC client over one HTTP/2 connection, for all that is not the load itself (see `store/wire.rs`). Only plain HTTP.
+//! A minimal gRPC client for etcd over one HTTP/2 connection, without TLS. It is used for all calls except the measured load, which
+//! `store/wire.rs` sends.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use xebec_proto::etcdserverpb as pb;
 
-/// One connection; clones share it.
+/// An etcd client with a single connection, which its clones share.
 #[derive(Clone)]
 pub struct Client {
     sender: SendRequest<Bytes>,
@@ -121,7 +122,8 @@ impl Client {
         Ok(reply)
     }
 
-    /// Opens a stream and sends its first message; it goes on until it is dropped.
+    /// Opens a streaming call of `method` and sends `first` as its first message. The call stays open until the returned `Stream` is
+    /// dropped.
     pub async fn stream(&self, method: &str, first: &impl Message) -> Result<Stream> {
         let uri = format!("{}/etcdserverpb.{method}", self.base).parse()?;
         self.open(&uri, first, false).await

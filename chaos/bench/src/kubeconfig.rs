@@ -19,7 +19,7 @@ pub struct Kubeconfig {
 }
 
 impl Kubeconfig {
-    /// Reads the current context.
+    /// Reads the server and the credentials of the current context from the kubeconfig file at `path`.
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read {}", path.display()))?;

@@ -1,4 +1,4 @@
-//! One measurement: many workers, a fixed number of operations, a row of results.
+//! Runs one measurement, in which many workers perform a fixed number of operations, and reports its results as one table row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -126,7 +126,8 @@ fn known(value: f64) -> Option<f64> {
     Some(value).filter(|f| *f > 0.0)
 }
 
-/// Prints all rows with their setting and the name of their references.
+/// Prints `rows` as a table, together with the description `setting` of the benchmark's setup. `reference` is the heading for the reference
+/// results with which each row is compared.
 pub fn print(setting: &str, reference: &str, rows: &[Row]) {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);

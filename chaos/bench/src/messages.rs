@@ -1,4 +1,5 @@
-//! The fields of Kubernetes' protobuf messages that the loads read or write. Decoding whole objects would take the server's CPU time.
+//! The fields of Kubernetes' protobuf messages that the benchmark's loads read or write. Decoding whole objects would take CPU time away
+//! from the server under test.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ impl ObjectMeta {
     }
 }
 
-/// An object whose parts stay encoded, so that they can be sent back whole.
+/// A Kubernetes object in protobuf whose metadata, spec and status are left undecoded, so that they can be sent back without losing any
+/// field.
 #[derive(Message)]
 pub struct Object {
     #[prost(bytes, required, tag = "1")]

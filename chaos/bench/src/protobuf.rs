@@ -20,7 +20,8 @@ pub fn setting(json: &Setting) -> Setting {
     }
 }
 
-/// Measures protobuf reads of the objects that the `create` benchmark has left.
+/// Measures get and list requests in protobuf, using the objects that the `create` benchmark has left. `json` is the benchmark's setting
+/// for JSON requests, from which the one for protobuf is derived.
 pub async fn run(json: &Setting) -> Result<Vec<Row>> {
     let setting = setting(json);
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Scheduling: fake nodes, many pods created at once; measured until the last of them is bound.
+//! Benchmarks scheduling: creates many pods at once in a cluster of fake nodes, and measures the time until the last pod is bound.
 
 use std::time::Duration;
 

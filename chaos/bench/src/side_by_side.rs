@@ -1,4 +1,5 @@
-//! `bench api --start`: servers take turns under one load, so that whatever else happens on the machine hits all of them.
+//! Implements `bench api --start`, which compares several servers. They take turns under the same load, so that other activity on the
+//! machine affects all of them alike.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Watch fan-out: many watchers of one resource, a few writers; counts events delivered.
+//! Benchmarks watch fan-out: a few writers change one resource that has many watchers, and the delivered events are counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ use super::api::{Kind, Setting, delete_all};
 use super::connection::Connection;
 use super::measure::{Row, timed};
 
-/// Changes that every watcher must see.
+/// The number of changes that the benchmark makes, each of which every watcher must receive.
 const CHANGES: usize = 200;
 /// Watch streams per connection: servers commonly allow 100 to 250 streams.
 const STREAMS: usize = 100;

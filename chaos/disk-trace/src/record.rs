@@ -7,7 +7,7 @@
 pub enum Record<'a> {
     /// Kind 0: the process has started, and traces this folder.
     Root { folder: u64 },
-    /// Kind 1: an empty file with this name was created in `folder`.
+    /// Record type 1: an empty file called `name` was created in `folder`.
     File {
         folder: u64,
         inode: u64,

@@ -9,7 +9,8 @@ use crate::history::History;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Checks the holders of the announced addresses. Returns `None` if the cluster announced no addresses.
+/// Checks that no announced IP address was held by two nodes at once for too long, and that each has a holder at the end of the run.
+/// Returns `None` if the cluster announced no addresses.
 pub fn verdict(history: &History) -> Option<Verdict> {
     let promise =
         "no address has two holders for longer than 5 s, and each has a holder at the end";
@@ -50,7 +51,7 @@ mod tests {
     use crate::history::Holders;
 
     #[test]
-    fn two_holders_are_tolerated_only_while_an_address_moves() {
+    fn two_nodes_may_hold_the_same_address_only_briefly_while_it_moves() {
         // A round each second, a letter for each holder.
         for (rounds, want) in [
             ("a a - - b b", ""),

@@ -1,4 +1,4 @@
-//! Checks fencing: a write that is conditional on its author's leadership is in the history only while that leadership lasted.
+//! Checks fencing: a write that is conditional on its author being the leader may take effect only while that author is still the leader.
 
 use std::collections::HashMap;
 

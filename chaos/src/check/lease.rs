@@ -105,7 +105,8 @@ fn leases(history: &History) -> BTreeMap<i64, Lease> {
     leases
 }
 
-/// Checks that the end of a lease deletes all its keys at once. Returns the lease whose end deleted each key at each revision.
+/// Checks that all keys of a lease are deleted in one revision when the lease ends. Returns a map from each such deletion (key and
+/// revision) to the id of the lease.
 fn together(history: &History, findings: &mut Findings) -> HashMap<(Key, i64), i64> {
     let mut ends = HashMap::new();
     let mut keys: BTreeMap<i64, BTreeSet<Key>> = BTreeMap::new();
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_live_as_long_as_their_lease() {
+    fn lease_checker_reports_keys_that_are_deleted_before_or_outlive_their_lease() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let ended = || bound().gone("a", 4).gone("b", 4);
         check(&seen(ended(), "a", 4, 6 * SECOND), "");

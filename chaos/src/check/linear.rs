@@ -9,7 +9,7 @@ use super::Findings;
 use super::search::{Linearizability, Step, search};
 use crate::history::{Call, History, Key, Nanos, Operation, Space, Transaction, Value};
 
-/// States that the search of one object may keep in memory, about 50 bytes each.
+/// The maximum number of states that the linearizability search for one object may keep in memory. Each takes about 50 bytes.
 const MAX_STATES: usize = 2_000_000;
 
 type Object = (Space, u32);
@@ -150,7 +150,7 @@ mod tests {
     const BAD: &str = "no order of the calls";
 
     #[test]
-    fn responses_must_be_explained_by_a_linear_order() {
+    fn responses_that_fit_no_linearizable_order_are_reported() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
         check(&start().read("a", Some("1"), 2), "");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn read_of_a_half_written_pair_is_a_violation() {
+    fn read_that_sees_only_one_key_of_an_atomic_two_key_write_is_a_violation() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::of(crate::history::Space::Pair);
@@ -251,7 +251,7 @@ mod tests {
 
     /// With many concurrent calls, most orders are wrong, so the search finishes only if it memoizes failed states.
     #[test]
-    fn histories_with_many_concurrent_calls_are_decided() {
+    fn linearizability_checker_reaches_a_verdict_on_histories_with_many_concurrent_calls() {
         let mut story = Story::new();
         for number in 0..14 {
             story = story.put("a", &number.to_string(), 2).at(10, 1000);

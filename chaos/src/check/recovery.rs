@@ -1,4 +1,5 @@
-//! Recovery: a cluster with nodes works again soon after its last fault, and no machine looks healthy while it is not.
+//! Checks recovery from faults: a cluster with nodes must work again soon after its last fault, and no faulty machine may report itself as
+//! healthy.
 
 use std::time::Duration;
 

@@ -139,7 +139,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn acknowledged_writes_must_be_in_the_history() {
+    fn acknowledged_write_that_is_missing_from_the_stores_history_is_reported() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let good = Story::new()
             .put("a", "1", 2)

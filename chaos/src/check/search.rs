@@ -1,6 +1,7 @@
-//! Wing and Gong's search for an order of calls that explains all responses, with Lowe's memoization of failed states.
+//! A linearizability checker. It searches for an order of the calls that explains all responses, using Wing and Gong's algorithm with
+//! Lowe's memoization of failed states.
 //!
-//! The model is one object of at most two keys, whose values are numbers (0 for a missing key). It knows nothing of a store.
+//! The model is one object of at most two keys, whose values are numbers (0 for a missing key). It is independent of any store.
 
 use std::collections::HashSet;
 
@@ -10,7 +11,7 @@ use crate::history::Nanos;
 
 pub type State = [u32; 2];
 
-/// One call on the object under test.
+/// One client call in the history of the object whose linearizability is checked.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub invoke: Nanos,
@@ -18,7 +19,7 @@ pub struct Step {
     pub done: Option<Nanos>,
     pub conditions: Vec<(usize, u32)>,
     pub writes: Vec<(usize, u32)>,
-    /// The slots and values that the call read, if it did not write.
+    /// What the call read, as pairs of a key's index and its value. It is set only if the call did not write.
     pub reads: Vec<(usize, u32)>,
     /// Whether the call's conditions held. This is meaningless if the call got no response.
     pub succeeded: bool,
@@ -55,7 +56,7 @@ pub enum Linearizability {
     Linearizable,
     /// No order explains the responses. Holds the step at which the longest valid order ended.
     Violation(usize),
-    /// The limit was reached before an order was found.
+    /// The search reached its limit before it found a valid order of the operations.
     Undecided,
 }
 
@@ -64,7 +65,7 @@ pub enum Linearizability {
 struct Timeline {
     /// For each entry, the index of its step, and whether the entry is the step's return.
     entries: Vec<(usize, bool)>,
-    /// For each step, the index of its return entry, if it has one.
+    /// For each step (one client call), the index in `entries` of its return, or `None` if the call has no return.
     returns: Vec<Option<usize>>,
     next: Vec<usize>,
     prev: Vec<usize>,

@@ -7,7 +7,8 @@ use crate::history::{History, PartialFailure};
 
 /// The time within which a load balancer's address must move to a node that can serve it.
 pub const SERVING_LIMIT: Duration = Duration::from_secs(60);
-/// How long all requests must succeed once the address is served again. It is longer than a node takes to turn NotReady by itself.
+/// How long all requests must succeed once the tested address responds again after a fault. It is longer than the time after which a node
+/// reports itself as NotReady.
 pub const STEADY: Duration = Duration::from_secs(15);
 
 pub fn check(history: &History) -> Findings {
@@ -44,7 +45,7 @@ mod tests {
     use crate::history::Sample;
 
     #[test]
-    fn only_a_short_outage_is_tolerated_and_only_if_the_address_may_move() {
+    fn checker_tolerates_only_a_short_outage_and_only_if_the_address_may_move_to_another_node() {
         // A sample every 25 s: the node that serves, `-` for none, or `!` where the healthy one is NotReady.
         for (must_stay, samples, want) in [
             (false, "0--1", ""),

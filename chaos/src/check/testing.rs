@@ -42,7 +42,8 @@ impl Story {
         }
     }
 
-    /// Returns the key that a letter stands for: a lower-case letter is slot 0, and its capital is slot 1 of the same object.
+    /// Returns the test key that the letter `name` stands for. A lower-case letter and its capital are two keys of the same object, with
+    /// the slot numbers 0 and 1.
     pub fn key(&self, name: &str) -> Key {
         let letter = name.as_bytes()[0];
         let slot = u8::from(letter.is_ascii_uppercase());

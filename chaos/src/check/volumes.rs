@@ -9,7 +9,7 @@ use crate::history::{Did, History, VolumeUse};
 #[derive(Default)]
 struct Volume<'a> {
     acknowledged: u64,
-    /// The most recent opening of the volume.
+    /// The most recent record of a database opening the volume, which tells which pod is using it.
     holder: Option<&'a VolumeUse>,
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use crate::volumes::read;
 
     #[test]
-    fn acknowledged_data_must_persist_and_only_the_holder_may_write_to_a_volume() {
+    fn checker_detects_lost_acknowledged_writes_and_writes_by_a_pod_that_lost_the_volume() {
         for (journal, want) in [
             ("open a0 x db-0 0|wrote a0 x db-0 1|open a0 y db-0 1", ""),
             // Written, but killed before it was acknowledged.

@@ -1,4 +1,5 @@
-//! Nodes that run real containers: agents beside the masters, each on a host of its own. Need root and containerd.
+//! Starts and manages the nodes that run real containers. Each is an agent on its own host, separate from the masters. They need root and
+//! containerd.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -147,7 +148,8 @@ impl Cluster {
         }
     }
 
-    /// Builds the `xebec halt` command for this node's data. It runs in the node's network namespace, so that the machine's own rules stay.
+    /// Builds the `xebec halt` command for this node's data directory. The command runs in the node's network namespace, so that it does
+    /// not remove the firewall rules of the machine that runs the test.
     pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Command {
         // The first release has no such command.
         let newer = self.setting.upgrade_to.as_ref();

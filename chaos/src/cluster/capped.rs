@@ -1,6 +1,8 @@
-//! A small node that joins for one fault. It has a small disk, and limits on memory and processes as in a container.
+//! A small node that joins the cluster for the duration of one fault. It has a small disk, and limits on memory and processes as in a
+//! container.
 //!
-//! The other nodes share one cgroup tree, and have disk eviction turned off, because faults that no pod causes fill their disks.
+//! The other nodes share one cgroup tree. They have disk eviction turned off, because some injected faults fill their disks without any pod
+//! being the cause.
 
 use std::process::Command;
 
@@ -12,7 +14,7 @@ use super::{Cluster, Member};
 const DISK_BYTES: u64 = 512 << 20;
 const MEMORY_BYTES: u64 = 1 << 30;
 const PROCESSES: u64 = 2000;
-/// Runs the agent with the pods' logs on its own disk, whose path is `$0`.
+/// A script that runs the agent with the pods' logs on the agent's own disk. `$0` is the path of the log directory on that disk.
 const WITH_LOGS: &str =
     r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
 const FLAGS: [&str; 8] = [
@@ -29,7 +31,7 @@ const FLAGS: [&str; 8] = [
 ];
 
 impl Cluster {
-    /// Returns the host number of the small node, which follows the clients' host.
+    /// Returns the host number of the node with capped resources. It is the number after that of the clients' host.
     fn capped_host(&self) -> usize {
         self.agent_host(self.agents.len() + 1)
     }
@@ -69,7 +71,7 @@ impl Cluster {
         command
     }
 
-    /// Ends the small node's processes, and removes all its files but its log.
+    /// Stops the processes of the node with capped resources, and removes all of its files except its log.
     pub async fn remove_capped_node(&self, mut node: Member) -> Result<()> {
         node.kill().await?;
         output(Command::new(script("capped.sh")).args(["--remove", &node.name]))?;

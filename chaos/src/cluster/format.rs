@@ -1,4 +1,5 @@
-//! Evidence in a standalone store's files that it uses data format 3 (ADR 0151), so that faults meet compressed records and references.
+//! Checks a standalone store's files for evidence that it uses data format 3 (ADR 0151). This ensures that the injected faults affect
+//! compressed records and rows that refer to other rows.
 //!
 //! Programs without that format, such as etcd and Xebec 0.4, pass these checks.
 
@@ -16,14 +17,15 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, Member};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A record of the log begins with this, at a multiple of eight bytes.
+/// The magic bytes with which each record of the store's log begins. Records start at multiples of eight bytes.
 const RECORD_MAGIC: &[u8] = b"XLR1";
-/// The offset of the format in a record's header, and the format of a compressed record.
+/// The byte offset of the format field in a log record's header. That field has the value `COMPRESSED` in a compressed record.
 const RECORD_FORMAT_AT: usize = 13;
 const COMPRESSED: u8 = 2;
 
 impl Cluster {
-    /// Waits until a new member has raised its format. One that is restarted before that waits for an hour.
+    /// Waits until the new member `number` has upgraded its data to format 3. A member that is restarted before that would delay the
+    /// upgrade by an hour.
     pub async fn await_compact_format(&self, number: usize) -> Result<()> {
         self.await_evidence(number, "data format 3", Member::has_compact_data)
             .await
@@ -40,7 +42,8 @@ impl Cluster {
         .await
     }
 
-    /// Fails unless the stopped member stores large values, and only once. It must not have received a snapshot.
+    /// Checks that the stopped member with the index `number` stores large values, and stores each only once: its blob files must belong to
+    /// exactly one column family. The check is valid only for a member that has not received a snapshot.
     pub async fn check_references(&self, number: usize) -> Result<()> {
         let member = &self.members[number];
         let blobs = files(&member.data(), "state", "blob");

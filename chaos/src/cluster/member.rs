@@ -1,4 +1,4 @@
-//! One member of the store as a process: started, stopped by signal, started again, wiped.
+//! Runs one member of the store as a process, which can be started, stopped by a signal, restarted, and wiped of its data.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Member {
         })
     }
 
-    /// Returns the disk for the member's data, which is mounted only where a fault needs it.
+    /// Returns the test disk for the member's data directory. The disk is mounted only if a fault needs it.
     pub fn disk(&self) -> Disk {
         Disk::of(&self.folder)
     }

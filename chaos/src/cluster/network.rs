@@ -48,12 +48,12 @@ impl Network {
         self.lan.address(POOL_ADDRESS)
     }
 
-    /// The address that clients call from.
+    /// Returns the gateway address of the test network, which is the source address of the test's clients.
     pub fn gateway(&self) -> Ipv4Addr {
         self.lan.gateway()
     }
 
-    /// A command that runs on this host.
+    /// Returns a command that runs `program` on the host with the index `host`.
     pub fn command(&self, host: usize, program: &Path) -> tokio::process::Command {
         self.hosts[host].command(program).into()
     }

@@ -1,4 +1,5 @@
-//! Snapshots, restores, resets and test copies while the nodes keep running, by the commands of docs/backups.md.
+//! Saves snapshots of the test cluster, and restores, resets and copies it, while its nodes keep running. It uses the commands that
+//! docs/backups.md describes.
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +36,8 @@ impl Cluster {
         self.await_response(master, START_LIMIT).await
     }
 
-    /// Brings a member that is no longer in the cluster back. A witness and an empty machine join as new members.
+    /// Brings the member `number`, which is no longer in the cluster, back into it through the master `master`. A witness, or a machine
+    /// without data, joins as a new member.
     pub async fn rejoin(&mut self, number: usize, master: usize) -> Result<()> {
         if self.is_witness(number) || !self.members[number].data().exists() {
             self.wipe(number).await?;
@@ -54,7 +56,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes the folder of the continuous backup, which all masters share, and returns its flag.
+    /// Creates the continuous backup directory that all masters share, and returns the `--continuous-backup-dir` flag that points to it.
     pub fn backup_flag(&self) -> Result<String> {
         let folder = std::path::absolute(self.folder().join("backup"))?;
         std::fs::create_dir_all(&folder)?;
@@ -66,7 +68,8 @@ impl Cluster {
         Ok(format!("--token={}", token.trim()))
     }
 
-    /// Restores a snapshot under a name and an address that no master has. Returns the host and the process.
+    /// Restores a snapshot and starts it as a copy of the cluster, on a master with a name and an address that no existing master has.
+    /// Returns the number of the copy's host, and its process.
     pub async fn start_copy(&self, snapshot: &Path) -> Result<(usize, Member)> {
         let (host, program) = (
             self.agent_host(self.agents.len()),

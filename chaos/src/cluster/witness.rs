@@ -16,7 +16,7 @@ impl Cluster {
         !self.serving().contains(&number)
     }
 
-    /// Replaces the last member by a witness or by a master.
+    /// Replaces the cluster's last member: with a witness if `by_witness` is set, and otherwise with a master.
     pub async fn replace_last_member(&mut self, by_witness: bool) -> Result<()> {
         self.setting.witness = by_witness;
         self.replace_master(self.members.len() - 1).await

@@ -124,7 +124,7 @@ async fn await_write(shared: &Shared, killed: Nanos) -> Result<()> {
     }
 }
 
-/// The longest time between two acknowledged writes, for each kill.
+/// Returns, for each kill, the longest interval between two consecutive acknowledged writes around that kill.
 fn pauses(history: &History, kills: &[Kill]) -> Result<Vec<Duration>> {
     let wrote = history.operations.iter().filter(|it| it.wrote());
     let mut done: Vec<Nanos> = wrote.map(|operation| operation.done).collect();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_lasts_from_one_acknowledged_write_to_the_next() {
+    fn failover_pause_is_measured_between_the_acknowledged_writes_around_a_kill() {
         let history = History {
             operations: vec![
                 write(100, true),

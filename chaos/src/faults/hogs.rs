@@ -17,7 +17,7 @@ use crate::volumes::{IMAGE, asked};
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 const HOG: &str = "hog";
-/// The PriorityClass below the default, and the BestEffort pod that has it.
+/// The name of the PriorityClass whose priority is below the default, and also of the BestEffort pod that uses this class.
 const LOW: &str = "low";
 
 /// The script that the resource-hogging pod runs for each fault. None uses more than a few GB, even if the node's limits fail.
@@ -41,8 +41,8 @@ const SCRIPTS: [(Kind, &str); 6] = [
 /// A script that consumes memory slowly enough for the node to evict another pod first: 20 MB at a time, held by a pipe that is never read.
 const SLOW_MEMORY: &str =
     "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
-/// A script that fills the disk at 30 MB a second, slowly enough for the node to evict another pod first. If the disk is ever full, the
-/// script ends without an eviction, which is a violation.
+/// A script that fills the disk at 30 MB a second, slowly enough for the node to evict another pod first. If the disk ever becomes full,
+/// the script exits before its pod is evicted, which the test reports as a violation.
 const SLOW_DISK: &str = "for i in $(seq 200); do dd if=/dev/zero bs=6M count=1 of=/scratch/$i || exit 137; sleep 0.2; done";
 /// A script that writes the archive `$0` of an image `$1` with one layer of 25 MB.
 const BUILD_IMAGE: &str = r#"set -e; mkdir -p "$0.d"; cd "$0.d"
@@ -127,7 +127,8 @@ impl Scene<'_> {
         Ok(seen)
     }
 
-    /// Exhausts the resource, and waits until the node works again.
+    /// Exhausts a resource of the node, with a pod that runs `script`, or with unused images if there is no script. Then waits until the
+    /// node can run pods again.
     async fn exhaust(&self, node: &Member, script: Option<&str>) -> Result<()> {
         if let Some(script) = script {
             self.start_pod(HOG, script, None, &json!({})).await?;

@@ -9,7 +9,7 @@ use super::Kind;
 /// Share of packets that [`Kind::Loss`] loses.
 const LOSS_PERCENT: u64 = 15;
 
-/// Addresses of all hosts, and of the clients.
+/// The IP addresses of all test hosts and of the clients, between which network faults are injected.
 pub struct Links {
     pub hosts: Vec<Ipv4Addr>,
     pub clients: Ipv4Addr,

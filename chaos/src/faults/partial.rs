@@ -1,6 +1,6 @@
-//! Failures that leave a part of the cluster healthy, and what a client of a load balancer's address sees meanwhile.
+//! Injects faults that leave a part of the cluster healthy, and records what a client of a load balancer's address sees meanwhile.
 //!
-//! Each hits the node that holds the address, while the Service's only pod is on another node.
+//! Each fault is injected on the node that holds the address, while the Service's only pod is on another node.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const INTERFACE: &str = "--network-interface=eth1";
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const SETUP_LIMIT: Duration = Duration::from_secs(120);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the address must be served steadily when it has to stay on its node. It is longer than a node takes to notice the fault and
-/// then to take over an address from a less suitable holder.
+/// How long the load balancer's address must be served without interruption, after a fault during which it must stay on its node. This is
+/// longer than another node would need to notice the fault and take the address over from a less suitable holder.
 const WITHOUT_MASTERS: Duration = Duration::from_secs(40);
 
 impl Kind {

@@ -28,7 +28,7 @@ const FAULT_MS: (u64, u64) = (1500, 8000);
 const CALM_MS: (u64, u64) = (1500, 6000);
 /// The time without faults before the first fault and after the last.
 const QUIET: Duration = Duration::from_secs(3);
-/// The probability, in percent, that a step has a second fault.
+/// The probability, in percent, that a step of the fault schedule injects a second fault together with its first.
 const SECOND_PERCENT: u64 = 20;
 
 const TARGETS: [Target; 4] = [
@@ -68,7 +68,8 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     steps
 }
 
-/// Returns whether the fault depends on the other members, so that a concurrent fault would only make it fail.
+/// Returns whether this kind of fault needs the other members to work, so that injecting another fault at the same time would only make it
+/// fail.
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,

@@ -18,13 +18,14 @@ use crate::history::{Noticed, Symptom};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const AGENT_HEALTH: &str = "http://127.0.0.1:10248/healthz";
 
-/// The machines that can detect a fault, and their state before the fault.
+/// The expected symptoms of a fault: the machines that can detect it, the health checks that should fail, and the state before the fault.
 pub struct Expected {
     kind: Kind,
     /// The health checks of which one must fail.
     checks: &'static [&'static str],
     hosts: Vec<usize>,
-    /// The node's state before a fault that the node can repair by itself. See [`state`].
+    /// The items that the fault will remove from the node, such as processes or routes, as [`state`] listed them before the fault. `None`
+    /// unless the node can repair the fault by itself.
     before: Option<BTreeSet<String>>,
 }
 
@@ -66,7 +67,8 @@ fn victim(kind: Kind) -> Option<&'static str> {
     }
 }
 
-/// Returns the node's current set of the items that this fault removes, or `None` for a fault that a node cannot repair.
+/// Lists the things on the node that a fault of this `kind` removes, such as processes, routes, bridges or nftables tables, as they are
+/// now. Returns `None` for a fault that a node cannot repair.
 async fn state(cluster: &Cluster, kind: Kind, node: usize) -> Result<Option<BTreeSet<String>>> {
     let host = cluster.agent_host(node);
     let things = match (kind, victim(kind)) {

@@ -1,4 +1,4 @@
-//! The end of a run: clients stop, controllers converge, watchers catch up.
+//! Ends a run: stops the clients, and waits until the controllers have converged and the watchers have caught up.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -80,7 +80,8 @@ pub async fn collect(
     })
 }
 
-/// Returns the highest revision among the registers. A watcher that has reached it has seen all changes.
+/// Returns the highest revision among the ConfigMaps that the workload uses as registers. A watcher that has reached this revision has seen
+/// all changes.
 async fn last_revision(kube: &Kube) -> Result<i64> {
     let path = format!("{}?labelSelector=chaos%3Dregister", objects::PATH);
     let list: Json = serde_json::from_slice(&kube.api(0).get(&path, CALL_LIMIT).await?)?;

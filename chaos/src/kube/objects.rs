@@ -13,7 +13,7 @@ use crate::history::{By, Condition, Event, Key, Outcome, Seen, Space, Transactio
 use crate::load::pause;
 
 pub const PATH: &str = "/api/v1/namespaces/default/configmaps";
-/// The number of objects that are in use at a time.
+/// The number of ConfigMaps that the workload operates on at any one time.
 const SLOTS: usize = 4;
 const CALLS_PER_OBJECT: u32 = 120;
 const PREFIX: &str = "chaos-";
@@ -97,7 +97,8 @@ fn written(status: u16, body: &[u8]) -> Option<Outcome> {
     })
 }
 
-/// Reads one object through a consistent list, whose resourceVersion is the store's revision.
+/// Reads one object through a consistent list, whose resourceVersion is the store's revision. Returns `None` if the read did not succeed,
+/// and `Some(None)` if the object does not exist.
 async fn read(masters: &mut Masters, key: Key) -> Option<Option<Seen>> {
     let path = format!("{PATH}?fieldSelector=metadata.name%3D{}", name(key));
     let transaction = Transaction {
@@ -131,7 +132,7 @@ pub fn revision(object: &Json) -> Result<i64> {
     Ok(version.context("a resourceVersion")?.parse()?)
 }
 
-/// Converts the ConfigMap of a register to the put event that produced it.
+/// Converts a ConfigMap that the workload uses as a single-value register to the put event that wrote its value.
 pub fn event(object: &Json) -> Result<Event> {
     let name = object["metadata"]["name"].as_str().context("a name")?;
     let number = name.strip_prefix(PREFIX).context("one of ours")?.parse()?;

@@ -1,5 +1,6 @@
-//! Clients that use registers, lists and pairs. Each object is used for a while and then replaced by a new one, which keeps a checker's
-//! search space small.
+//! Store clients that read and write three kinds of test objects: registers (single keys), lists that are appended to, and pairs of keys
+//! that are written together. Each object is used for a while and then replaced by a new one, which keeps the search space of the checkers
+//! small.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,14 +10,15 @@ use super::caller::Caller;
 use super::pause;
 use crate::history::{By, Condition, Key, Seen, Space, Transaction, Value};
 
-/// The number of registers that are in use at a time.
+/// The number of keys that the workload uses as read-write registers at any one time.
 const REGISTERS: usize = 6;
 const LISTS: usize = 3;
 const PAIRS: usize = 3;
 /// The number of calls after which an object is replaced by a new one.
 const CALLS_PER_OBJECT: u32 = 150;
 
-/// The number of calls that each slot has had, which determines the object that is currently in use there.
+/// The call counters of the slots in which the clients' registers, lists and pairs are used. Each slot holds one object at a time, and its
+/// counter determines which: the object is replaced after a fixed number of calls.
 #[derive(Default)]
 pub struct Objects {
     registers: [Cell<u32>; REGISTERS],

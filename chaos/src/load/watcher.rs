@@ -66,7 +66,7 @@ pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
     }
 }
 
-/// Reads one watch stream until it fails, is idle, is left on purpose, or reaches the last revision.
+/// Reads one watch stream until it fails, stays idle or reaches the last revision of the run, or until the watcher closes it on purpose.
 async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> Result<()> {
     let url = &shared.urls[session.member];
     let prefix = session.space.map_or(PREFIX.to_owned(), Space::prefix);
@@ -116,7 +116,7 @@ async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> 
     }
 }
 
-/// Marks an idle session as complete at the end of the run, if its member has reached the revision `last`.
+/// Marks an idle watch session as complete at the end of the run, if the store member that it watches has reached the revision `last`.
 async fn end(shared: &Shared, session: &mut Session, last: i64) -> Result<()> {
     let url = &shared.urls[session.member];
     let read = pb::RangeRequest {

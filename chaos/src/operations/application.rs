@@ -1,4 +1,5 @@
-//! The test application: an add-on whose pod serves a file from its local volume at the load balancer pool's address.
+//! The test application: an add-on with one pod, which serves a file from its local volume over HTTP. Clients reach it at an address from
+//! the load balancer's pool.
 
 use anyhow::{Context, Result, ensure};
 use hyper::Method;

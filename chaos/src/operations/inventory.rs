@@ -1,4 +1,5 @@
-//! The state that a procedure may change only if it declares so: the cluster's settings, its objects, and the volume's data.
+//! An inventory of the cluster's settings, its objects and the data of the test volume. An operator procedure under test may change these
+//! only if it declares that it does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +38,8 @@ const FIELDS: &[&str] = &[
     "/status/containerStatuses/0/containerID",
 ];
 
-/// The keys of the settings' ConfigMap that are compared separately, so that an allowed change to one of them does not hide a change of the
-/// settings.
+/// The keys of the cluster settings' ConfigMap that are compared separately from the rest of it. Otherwise an allowed change to one of
+/// these keys could hide a change to the settings.
 const BESIDE_SETTINGS: [&str; 2] = ["cluster-ca", "store-cluster-id"];
 /// ConfigMaps that publish the CA.
 const WITH_CA: &[&str] = &[
@@ -46,7 +47,7 @@ const WITH_CA: &[&str] = &[
     "/kube-root-ca.crt",
     "/extension-apiserver-authentication",
 ];
-/// ConfigMaps that name a master or a join token.
+/// The key suffixes of the ConfigMaps whose data mentions masters or join tokens, and may therefore change.
 const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config", "/xebec-master-names"];
 
 type Fields = BTreeMap<&'static str, Json>;

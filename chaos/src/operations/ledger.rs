@@ -9,18 +9,19 @@ use anyhow::{Result, ensure};
 pub struct Ledger {
     /// For each write whose state is known, whether it must exist or must be absent.
     exists: BTreeMap<u64, bool>,
-    /// The last write that was sent.
+    /// The number of the last write that was sent.
     last: u64,
-    /// The last write whose acknowledgement may come from a cluster that has since been replaced.
+    /// The number of the last write that may have been acknowledged by a cluster that has since been replaced.
     replaced_up_to: u64,
 }
 
 /// A saved state to which the cluster can be restored.
 #[derive(Clone)]
 pub struct Checkpoint {
-    /// The ledger just before the state was saved.
+    /// The ledger of writes as it was just before this checkpoint of the cluster was saved.
     pub before: Ledger,
-    /// The last write that had been sent when the checkpoint was complete, or `None` if the checkpoint keeps following the cluster.
+    /// The number of the last write that had been sent when saving the state finished. It is `None` if the saved state keeps receiving the
+    /// cluster's later writes.
     pub last_possible: Option<u64>,
 }
 
@@ -41,8 +42,8 @@ impl Ledger {
         }
     }
 
-    /// Rolls the ledger back to a checkpoint, once all former masters have stopped. Writes before `first_new` can only have reached those
-    /// masters.
+    /// Rolls the ledger back to the checkpoint `to`. It must be called after all masters of the replaced cluster have stopped. `first_new`
+    /// is the number of the first write that may have reached the restored cluster; earlier writes can only have reached the old masters.
     pub fn go_back(&mut self, to: &Checkpoint, first_new: u64) {
         self.exists.clone_from(&to.before.exists);
         let undone = to.last_possible.map_or(first_new, |last| last + 1)..first_new;

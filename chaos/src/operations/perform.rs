@@ -9,8 +9,8 @@ use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
 use crate::cluster::Api;
 
-/// The minimum number of writes during which a test copy runs beside the cluster. They take longer than the election of an address's
-/// holder.
+/// The minimum number of client writes to wait for while a test copy of the cluster runs beside the original. These writes take longer than
+/// electing the holder of a virtual IP address.
 const WRITES_BESIDE_A_COPY: u64 = 15;
 
 impl Operator {

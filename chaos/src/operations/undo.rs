@@ -1,4 +1,5 @@
-//! A namespace is deleted by mistake, a master restarts, and `xebec undo` brings the objects back as they were.
+//! A procedure that simulates a mistake: it deletes a namespace, restarts a master, and checks that `xebec undo` restores the objects as
+//! they were.
 
 use anyhow::{Result, ensure};
 use hyper::Method;

@@ -1,4 +1,5 @@
-//! The load: a client that creates numbered Secrets at the masters' virtual IP address. Secrets also prove that the keys survive.
+//! The write load during operator procedures: a client that creates numbered Secrets through the masters' virtual IP address. It writes
+//! Secrets because reading them back also proves that the encryption keys were preserved.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeSet;

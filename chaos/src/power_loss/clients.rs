@@ -195,8 +195,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks that the store has every write that it must have and none that it cannot have, after a power loss at the trace length
-    /// `moment`.
+    /// Checks that, after a power loss, the store has every write that must have survived and no write that cannot have. `moment` is the
+    /// length that the trace of disk operations had when the power was lost.
     pub async fn check(&self, url: &str, moment: u64) -> Result<()> {
         let found = everything(url).await?;
         let attempts = self.attempts.borrow();

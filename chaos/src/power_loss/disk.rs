@@ -25,7 +25,8 @@ const SECTOR: usize = 512;
 pub enum Kept {
     None,
     All,
-    /// The unsynced changes before a random moment survive, and part of the change at that moment. The moment differs for each file.
+    /// The unsynced changes before a random moment survive the power loss, and so does a part of the change at that moment. The moment is
+    /// chosen separately for each file.
     Earlier,
     /// Any subset of the unsynced changes survives, each perhaps only in part.
     Any,
@@ -65,7 +66,7 @@ pub struct Disk {
     root: usize,
     /// The number of trace records that have been applied.
     taken: usize,
-    /// The trace position at which each sync in progress began.
+    /// The position in the trace at which each unfinished sync began, keyed by the inode and the sync's number.
     syncs: HashMap<(u64, u64), usize>,
 }
 
@@ -401,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_does_not_cover_what_is_written_while_it_goes_on() {
+    fn data_written_while_an_fsync_is_in_progress_is_not_made_durable_by_it() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");
@@ -443,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_torn_at_any_byte_and_by_sectors() {
+    fn simulated_power_loss_can_cut_a_write_at_any_byte_and_keep_its_sectors_in_any_order() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");
@@ -462,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn file_size_never_extends_past_missing_bytes() {
+    fn appended_file_holds_a_prefix_of_its_data_without_holes_after_a_simulated_power_loss() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");

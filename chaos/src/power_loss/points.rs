@@ -16,8 +16,8 @@ pub struct Point {
     pub kept: Kept,
 }
 
-/// Chooses `count` power loss points in ascending order, none before the record `first`. Half of them are at or soon after a change of file
-/// names.
+/// Chooses `count` power loss points in ascending order, none before the record `first`. Half of them are at or soon after a record that
+/// creates, renames or removes a file or directory.
 pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Random) -> Vec<Point> {
     let names: Vec<usize> = (first..records.len())
         .filter(|at| records[*at].record.is_of_names())

@@ -24,7 +24,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Creates an empty trace.
+    /// Creates an empty trace `file`, in which the disk-trace library at the path `shim` will record the writes to `folder`.
     pub fn new(shim: PathBuf, folder: PathBuf, file: PathBuf) -> Result<Self> {
         fs::write(&file, "")?;
         let trace = Self { shim, folder, file };
@@ -47,14 +47,16 @@ impl Trace {
         ]
     }
 
-    /// Ends the member as SIGKILL does, at its next change of a file. The disk-trace library ends it, so that the trace is complete.
+    /// Kills the member abruptly, like SIGKILL, the next time that it changes a file. The disk-trace library inside the process does the
+    /// killing, so that the trace is complete.
     pub async fn kill(&self, member: &mut Member) -> Result<()> {
         fs::write(self.end_file(), "")?;
         member.ended().await?;
         Ok(fs::remove_file(self.end_file())?)
     }
 
-    /// Reads and removes the trace. Fails unless replaying it reproduces the folder, because the library has then missed some calls.
+    /// Reads the trace and deletes its file. Fails if replaying the trace does not reproduce the traced folder, which means that the
+    /// tracing library has missed some calls.
     pub fn read(&self) -> Result<Vec<Traced>> {
         let records = record::read(&self.file)?;
         let mut disk = Disk::default();

@@ -57,8 +57,8 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     store.cluster.stop().await
 }
 
-/// Returns the number of trace records until the member's identity is durable. If power were lost before that point, the other members
-/// would have to forget that they have met this member.
+/// Returns how many trace records it takes until the member's identity is durable on disk. If power were lost before that point, the other
+/// members would have to forget that they have met this member.
 fn named(records: &[Traced]) -> Option<usize> {
     let mut records = records.iter().enumerate();
     let folder = records.find_map(|(_, traced)| match &traced.record {

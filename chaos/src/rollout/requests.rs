@@ -1,4 +1,5 @@
-//! Clients of a Service: each on a host of its own, one request after the other over new connections, all of them counted.
+//! Test clients of a Service. Each client runs on its own host and sends one request after another, each over a new connection. The outcome
+//! of every request is counted.
 
 use std::fs::File;
 use std::io::{Read, Write};

@@ -105,7 +105,8 @@ pub async fn await_updated(api: &mut Api, wanted: usize, limit: Duration) -> Res
     .await
 }
 
-/// Waits until all pods are of the newest revision and serve, and no others are there.
+/// Waits until the Deployment has exactly `replicas` pods, all of the newest revision and available. Returns the time at which that was
+/// observed.
 pub async fn await_done(api: &mut Api, replicas: usize, limit: Duration) -> Result<Instant> {
     eventually(api, limit, async |api| {
         let found = get(api, DEPLOYMENT).await?;

@@ -16,7 +16,8 @@ use crate::history::{History, MemberEnd};
 use crate::{baseline, recovery};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
-/// The time after the last fault within which the cluster must converge. It allows for the 40 s that a lost node takes.
+/// The time after the last fault within which the cluster must converge. It allows for the 40 s that the cluster needs to react to a lost
+/// node.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(120);
 
 pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<History> {

@@ -35,7 +35,8 @@ pub fn marks(journal: &Path, node: &str) -> [String; 2] {
     ]
 }
 
-/// Builds a claim of the given class, or of the cluster's default class. The claim has no name, because only some templates may have one.
+/// Builds a PersistentVolumeClaim of the given class, or of the cluster's default class. The claim has no name, because it is used in claim
+/// templates, of which only some kinds may have a name.
 fn claim(labels: &Json, class: Option<&str>) -> Json {
     let mut claim = json!({
         "metadata": {"labels": labels},
@@ -114,7 +115,7 @@ pub async fn create(api: &mut Api, journal: &Path, host: &Path, nodes: usize) ->
     Ok(())
 }
 
-/// A pod that writes once to a volume of its own.
+/// Returns the manifest of a pod that writes once to its own ephemeral volume.
 pub fn scratch(name: &str) -> Json {
     let labels = json!({"app": SCRATCH});
     json!({

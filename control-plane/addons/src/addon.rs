@@ -1,4 +1,4 @@
-//! The cluster's record of one add-on file, and how a master's copy of the file updates that record. Pure.
+//! The cluster's record of one add-on file, and how a master's copy of the file updates that record. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,16 +17,18 @@ pub struct Addon {
     pub file: String,
     /// Each master's copy of the file, by the master's name.
     pub sources: BTreeMap<String, Source>,
-    /// The digest of the manifest in effect. Digest and manifest are both empty once the last master was seen to delete the file.
+    /// The digest of the manifest that is in effect. `digest` and `manifest` are both empty once the file has been observed to be deleted
+    /// on the last master that had it.
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
-    /// Whether the file has left the folder of the last master that had it, perhaps by accident. The stored copy is then kept, but not
-    /// applied. If that folder or that master is gone instead, the copy stays in effect.
+    /// Whether the manifest file has disappeared from the manifests folder of the last master that had it, perhaps by accident. The stored
+    /// copy is then kept, but not applied. If the whole folder or the master has disappeared instead, the stored copy is still applied.
     pub withdrawn: bool,
     /// Objects that may have been applied, and were not pruned since.
     pub inventory: BTreeSet<ObjectId>,
-    /// The objects that have left the inventory but are not pruned. Only an administrator deletes them.
+    /// The objects that no longer belong to the add-on's `inventory` but are not pruned, each with the reason. Only an administrator
+    /// deletes them.
     pub held: BTreeSet<(ObjectId, Reason)>,
     /// The objects that a master saw being removed from the file, until the leader has pruned them.
     pub removed: BTreeSet<ObjectId>,
@@ -37,13 +39,13 @@ pub struct Addon {
     pub resource_version: String,
 }
 
-/// One master's copy of the file.
+/// The state of one master's copy of an add-on's manifest file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Source {
     /// The id of the master's manifests folder.
     folder: String,
-    /// The cluster id under which the master last had the file.
+    /// The id that the cluster had when the master last had this manifest file.
     cluster_id: u64,
     /// The digest of the file when it could last be read.
     digest: String,
@@ -65,7 +67,8 @@ pub fn is_bundled(file: &str) -> bool {
 }
 
 impl Addon {
-    /// Records what a master has in its folder. The last edit wins; a copy that merely differs changes nothing.
+    /// Records the state of this add-on's `file` in one master's manifests folder. The most recently edited file becomes the add-on's
+    /// manifest. A master's copy that differs from the manifest in effect but was not edited does not replace it.
     pub fn observe(&mut self, observer: &Observer<'_>, file: Option<&File>) {
         let &Observer {
             master,
@@ -120,7 +123,7 @@ impl Addon {
         self.sources.insert(master.to_owned(), source);
     }
 
-    /// Allows the leader to prune these objects.
+    /// Confirms that the objects in `written` were deliberately removed from the manifests, which allows the leader to prune them.
     pub fn confirm_removal(&mut self, written: &BTreeSet<ObjectId>, cluster_id: u64) {
         if written.is_empty() {
             return;
@@ -154,7 +157,8 @@ impl Addon {
         self.removed_in == cluster_id && self.removed.contains(id)
     }
 
-    /// Returns whether the copy in effect was deleted, and another master has yet to store its own copy.
+    /// Returns whether the manifest file that was in effect has been deleted on its master, while another master that has the file has yet
+    /// to store its own copy.
     pub fn awaits_another_copy(&self) -> bool {
         !self.sources.is_empty() && self.in_effect_on().is_none()
     }
@@ -178,7 +182,7 @@ impl Addon {
         self.sources.values().any(|source| source.error.is_some())
     }
 
-    /// Returns whether the record holds nothing that must be kept.
+    /// Returns whether the add-on's record holds nothing that must be kept: no master has a copy of its file, and it tracks no objects.
     pub fn is_gone(&self) -> bool {
         self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty()
     }
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_edit_wins_and_the_stored_copy_outlives_a_missing_file() {
+    fn last_edit_on_any_master_wins_and_the_addon_stays_in_effect_if_its_file_is_missing() {
         for (steps, in_effect, problems) in [
             ("a1 b-", "1", 0),
             ("a2 b1", "2", 1),
@@ -271,7 +275,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn addon_record_converges_whatever_the_masters_folders_hold(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
+        fn addon_record_stabilizes_for_any_contents_of_the_manifest_folders_on_the_masters(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
             let mut addon = Addon::default();
             let last: BTreeMap<_, _> = steps.iter().map(|step| (&step[..1], step)).collect();
             steps.iter().chain(last.values().copied()).for_each(|step| observe(&mut addon, step));

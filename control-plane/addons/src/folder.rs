@@ -16,7 +16,7 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The maximum depth of subfolders, since symbolic links may form a loop.
 const MAX_DEPTH: usize = 8;
 
-/// The state in which a scan found one file.
+/// The state of one manifest file, as a scan of the add-on folder found it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum File {
     Read(Manifest),
@@ -41,7 +41,7 @@ impl From<Result<Manifest, ManifestError>> for File {
     }
 }
 
-/// A file's inode, size and change time, or `None` for a dangling link.
+/// A file's inode, its size, and the seconds and nanoseconds of its change time. It is `None` for a dangling link.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -58,7 +58,8 @@ pub type Entries = BTreeMap<String, Entry>;
 #[derive(Clone)]
 pub struct Folder {
     path: PathBuf,
-    /// The folder's id. It distinguishes an edited file from the copy on a new machine that replaces a lost master.
+    /// The id of this master's manifest folder. It tells whether a file that differs was edited in this folder, or is a different copy on a
+    /// new machine that replaces a lost master.
     pub id: String,
     pub files: Entries,
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::objects::FIELD_MANAGER;
 
-/// The name of the bundled manifest with the CRDs.
+/// The name of the bundled manifest that holds the Gateway API CRDs.
 pub const GATEWAY_CRDS: &str = "--gateway-api-crd";
 /// The file's path below a folder of shared data.
 const FILE: &str = "xebec/gateway-api.yaml";
@@ -37,7 +37,8 @@ impl GatewayCrdsError {
     }
 }
 
-/// Reads the first file with the CRDs: below `data_folders`, or where the packages install it.
+/// Returns the text of the Gateway API CRD file. It reads the first copy that it finds, looking in `data_folders` and then in the
+/// directories where the packages install the file.
 pub fn read_gateway_crds(data_folders: &[PathBuf]) -> Result<String, GatewayCrdsError> {
     let folders = data_folders.iter().map(PathBuf::as_path);
     read_first(folders.chain(PACKAGE_FOLDERS.map(Path::new)))
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn crd_counts_as_foreign_only_if_another_manager_wrote_its_spec() {
+    fn gateway_crd_counts_as_taken_over_only_if_another_field_manager_wrote_its_spec() {
         for (manager, field, expected) in [
             (FIELD_MANAGER, "f:spec", false),
             ("kube-apiserver", "f:status", false),

@@ -30,7 +30,7 @@ pub const GROUP: &str = "helm.cattle.io";
 const WORKERS: usize = 2;
 /// How often each HelmChart is compared with its Secrets and its release.
 const RESYNC: Duration = Duration::from_secs(30);
-/// How often a master without the CRDs looks for Helm.
+/// How often a master checks whether the `helm` program has been installed, as long as the HelmChart CRDs do not exist.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
 /// The delay before a changed object is synced, because a HelmChartConfig is often applied just after its HelmChart.
 const DEBOUNCE: Duration = Duration::from_secs(1);

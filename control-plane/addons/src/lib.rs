@@ -1,9 +1,12 @@
-//! addons: applies, heals and prunes the manifests in `DATA_DIR/server/manifests`.
+//! addons: applies the manifests in `DATA_DIR/server/manifests`, repairs their objects, and prunes the objects that were removed from them.
 //!
-//! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each
-//! file (`addon`, `secrets`). Only the leader applies them (`reconcile`), so masters whose folders differ do not fight
-//! (docs/adr/0094). An object is deleted only if a master saw it being removed (`removals`), an add-on created it, and no data would
-//! go with it (`prune`). Any other is held back for the administrator (`held`). The releases of HelmCharts (`helm`) follow the same rule.
+//! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each file
+//! (`addon`, `secrets`). Only the leader applies the manifests (`reconcile`), so masters whose folders differ do not overwrite each other's
+//! objects (docs/adr/0094).
+//!
+//! An object is deleted only if a master saw it being removed from a manifest (`removals`), an add-on created it, and its deletion would
+//! lose no data (`prune`). Any other object is left for the administrator to delete (`held`). The releases of HelmCharts (`helm`) follow
+//! the same rule.
 
 mod addon;
 mod folder;

@@ -1,4 +1,4 @@
-//! Parses the text of a manifest file into objects, and compresses them for storage. Pure.
+//! Parses the text of a manifest file into objects, and compresses them for storage. It does no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -95,7 +95,7 @@ impl Manifest {
     }
 }
 
-/// The objects that Helm has rendered. Unlike in a file, duplicate keys are no error.
+/// Parses the YAML that Helm has rendered into objects. Duplicate keys are accepted here, although they are an error in a manifest file.
 pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
@@ -123,7 +123,8 @@ pub fn decompress(compressed: &[u8]) -> io::Result<Vec<Value>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
-/// The documents that hold more than comments, each with the number of its first line.
+/// Splits YAML text into its documents, and returns each with the number of its first line. Documents that contain only comments are left
+/// out.
 fn documents(text: &str) -> Vec<(usize, &str)> {
     let (mut documents, mut first, mut start, mut at) = (Vec::new(), 1, 0, 0);
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {

@@ -1,6 +1,7 @@
-//! Random file operations, restarts, elections and restores, against a plain model of which objects exist and which are held back.
+//! A model test of the add-on controller. It performs random file operations, restarts, elections and restores, and compares the result
+//! with a simple model of which objects exist and which are held back from pruning.
 //!
-//! Files and API server are real, and time is virtual. `ADDON_SEEDS=100` runs more seeds.
+//! The files and the API server are real, and time is virtual. `ADDON_SEEDS=100` runs more seeds.
 
 mod cluster;
 
@@ -23,8 +24,8 @@ const SETTLE: Duration = Duration::from_secs(45);
 const FILES: [&str; 4] = ["a.yaml", "b.yml", "c.yaml", "d.json"];
 /// The names of the test's ConfigMaps that may be pruned.
 const PLAIN: [&str; 6] = ["p1", "p2", "p3", "p4", "p5", "p6"];
-/// The names of the test's ConfigMaps that must not be pruned: a user created the first, version 0.3 marked the second, and the others get
-/// a claim as a dependent.
+/// The names of the test's ConfigMaps that must not be pruned. The first was created by a user, the second was marked by Xebec 0.3, and the
+/// other two own a claim, directly or indirectly.
 const PROTECTED: [&str; 4] = ["adopted", "marked", "owner", "indirect-owner"];
 const MAPS: &str = "default/configmaps";
 
@@ -252,7 +253,7 @@ impl World {
         ) && !self.files.is_empty()
     }
 
-    /// Lets time pass, with an election at any moment, and compares the cluster with the model.
+    /// Lets time pass, holds a leader election at a random moment, and then compares the cluster's objects with the model.
     async fn settle(&mut self) {
         sleep(Duration::from_secs(self.random.random_range(0..20))).await;
         self.cluster.elect(self.random.random_range(0..2));

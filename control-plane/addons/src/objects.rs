@@ -66,7 +66,7 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
-    /// Returns the id of an object, with its namespace as written.
+    /// Returns the id of an object. The namespace is taken as written in the object, without applying a default.
     pub fn of(object: &Value) -> Self {
         let (group, _) = object.api_version().rsplit_once('/').unwrap_or_default();
         Self {
@@ -276,7 +276,7 @@ impl Api {
         Ok(None)
     }
 
-    /// The path at which the object is applied.
+    /// Returns the API path at which the object is applied. Fails if the API does not serve the object's kind.
     pub async fn locate(&mut self, object: &mut Object) -> Result<String, ObjectError> {
         let resource = self.resource(&object.api_version, &object.id.kind).await?;
         let id = &object.id;
@@ -374,7 +374,7 @@ impl Api {
         }
     }
 
-    /// The path and the stored object, if it exists.
+    /// Fetches the object from the API. Returns its API path and its content, or `None` if it does not exist.
     pub async fn find(&mut self, id: &ObjectId) -> Result<Option<(String, Value)>, Status> {
         let Some(resource) = self.resource_in_any_version(&id.group, &id.kind).await? else {
             return Ok(None);

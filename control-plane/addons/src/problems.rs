@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::secrets;
 
-/// The delay after which a problem is retried and reported, because a new CRD takes a moment to be served.
+/// How long an add-on's problem must last before it is reported, and the delay before the add-on is retried. The delay is needed because a
+/// new CRD takes a moment to be served.
 pub const RETRY: Duration = Duration::from_secs(2);
 /// The maximum number of problems that the health check shows. Every problem is also reported as an Event.
 const MAX_SHOWN: usize = 5;
@@ -35,7 +36,8 @@ impl Problems {
         self.found.iter().any(|(found, _)| found == file)
     }
 
-    /// Ends a round and reports the problems that persist. Returns whether some problems are still too recent to report.
+    /// Ends a round of reconciliation, and reports the problems that have persisted as Events and in the health check. Returns whether
+    /// there are other problems that are still too recent to report.
     pub fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
         let found = std::mem::take(&mut self.found);
         let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);

@@ -1,4 +1,5 @@
-//! Prunes an object that was removed from its manifest, unless no add-on created it or its deletion would lose data.
+//! Prunes an object that was removed from its manifest. The object is kept if it was not created by an add-on, or if deleting it would lose
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use serde_json::Value;
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
 use crate::prune_exemptions::Reason;
 
-/// The groups and kinds whose deletion loses data that no manifest brings back.
+/// The API groups and kinds of objects that hold data, which is lost when they are deleted and which reapplying a manifest cannot restore.
 const DATA: [(&str, &str); 5] = [
     ("", "Namespace"),
     ("", "PersistentVolume"),
@@ -24,7 +25,7 @@ pub enum Pruned {
     Nothing,
 }
 
-/// Prunes the objects of one round.
+/// Prunes the objects that were removed from add-on manifests, during one reconciliation.
 pub struct Pruner<'a> {
     pub api: &'a mut Api,
     /// The uids of all direct and indirect owners of objects that hold data. They are computed on first use.
@@ -133,7 +134,7 @@ fn deletes_its_claims(object: &Value) -> bool {
     ]) == "Delete"
 }
 
-/// The uid and the id of each owner.
+/// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.
 fn owners(object: &Value) -> impl Iterator<Item = (String, ObjectId)> {
     object.owner_references().iter().map(|owner| {
         let id = ObjectId {

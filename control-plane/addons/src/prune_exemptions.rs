@@ -1,4 +1,4 @@
-//! Objects that were removed from their manifest but are not pruned, and how `xebec status` shows them. Pure.
+//! The reasons why an object that was removed from its manifest is not pruned, and how `xebec status` shows such objects. It does no I/O.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! On the leader: makes the cluster's objects match the stored add-ons, and reports what it cannot.
+//! Reconciles the cluster's objects with the stored add-ons, and reports the problems that it cannot resolve. It runs on the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::prune::{Pruned, Pruner};
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
 
-/// How often objects are compared with what was applied.
+/// How often the objects of add-ons in the cluster are compared with what was applied.
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ struct Reconciler {
 
 /// The digest and the objects of each add-on, by file name.
 type Files = BTreeMap<String, (String, Vec<Object>)>;
-/// An object with its file and its path in the API.
+/// An add-on's object as a tuple: the name of its manifest file, its path in the API, and the object itself.
 type Located<'a> = (&'a str, String, &'a mut Object);
 
 impl Reconciler {
@@ -260,7 +260,8 @@ impl Reconciler {
         }
     }
 
-    /// Stops holding back each object that was deleted, has lost its annotation, or is in a file again.
+    /// Updates each add-on's list of held objects, which are those that were not pruned although no manifest has them any more. An object
+    /// leaves the list if it was deleted, has lost the annotation that marks it as managed, or is in a manifest file again.
     async fn forget_released(
         &mut self,
         api: &mut Api,

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_cause_keeps_its_explanation_but_its_value_is_removed() {
+    fn rejected_value_is_removed_from_an_error_cause_and_the_explanation_is_kept() {
         for (cause, expected) in [
             (
                 r#"Invalid value: "s3: cret": must be short"#,

@@ -11,16 +11,20 @@ use crate::objects::ObjectId;
 /// The number of consecutive scans without a change after which a folder counts as settled.
 const QUIET_SCANS: usize = 3;
 
-/// Compares each settled state of a folder with the one before.
+/// Detects deliberately removed manifests. Each time the manifests folder has stopped changing, it compares the folder with its previous
+/// stable state.
 #[derive(Default)]
 pub struct Removals {
-    /// The folder's last settled state. A broken file is represented by its last valid version.
+    /// The manifests folder's files as they were when it last stayed unchanged for several scans. A file that is now invalid is represented
+    /// by its last valid version.
     settled: Entries,
-    /// The files of the last settled state that were missing from any scan since then.
+    /// The files that the folder had in its last settled state, and that were missing in at least one scan since then. A folder has settled
+    /// when several consecutive scans found no change.
     missed: BTreeSet<String>,
     latest: Entries,
     quiet_scans: usize,
-    /// By file, the objects that may be pruned. The caller removes an entry once the cluster has stored it.
+    /// The objects that may be pruned because their removal from a manifest was confirmed, keyed by the name of the manifest file. The
+    /// caller removes an entry once the confirmation is stored in the cluster.
     pub confirmed: BTreeMap<String, BTreeSet<ObjectId>>,
 }
 
@@ -29,7 +33,8 @@ impl Removals {
         self.quiet_scans >= QUIET_SCANS
     }
 
-    /// Processes the result of a scan. It must be called for every scan.
+    /// Processes `now`, the entries that a scan of the manifest folder has found, in order to detect removed manifests. It must be called
+    /// for every scan.
     pub fn observe(&mut self, now: &Entries) {
         let missing = self.settled.keys().filter(|name| !now.contains_key(*name));
         self.missed.extend(missing.cloned());
@@ -86,7 +91,7 @@ impl Removals {
         }
     }
 
-    /// Returns whether the directory of a missing file has at least as many untouched files as missing ones.
+    /// Returns whether, in the directory of the missing `file`, at least as many files are unchanged since `before` as are missing.
     fn most_files_stayed(&self, file: &str, before: &Entries, missed: &BTreeSet<String>) -> bool {
         let directory = Path::new(file).parent().unwrap_or(Path::new(""));
         let is_there = |name: &str| Path::new(name).starts_with(directory);
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_removal_that_looks_deliberate_is_confirmed() {
+    fn objects_are_pruned_only_if_their_removal_from_the_manifests_looks_deliberate() {
         // The states of the folder, each until it has settled, and the objects that may then be pruned.
         for (states, expected) in [
             ("a=xy | a=x", "y"),

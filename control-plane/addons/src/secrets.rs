@@ -1,4 +1,4 @@
-//! Add-ons are stored as Secrets of `kube-system`: manifests may hold passwords.
+//! Stores add-ons as Secrets in `kube-system`. Secrets are used because manifests may contain passwords.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,8 @@ pub const TRAEFIK: &str = include_str!("../traefik.yaml");
 /// The additional Traefik manifest that `--gateway-api` enables.
 pub const TRAEFIK_GATEWAY: &str = include_str!("../traefik-gateway.yaml");
 
-/// [`TRAEFIK`] with Traefik's provider for the Gateway API. Without the CRDs, that provider fills the log with errors.
+/// The manifest [`TRAEFIK`] with Traefik's Gateway API provider enabled. That provider fills the log with errors if the Gateway API CRDs
+/// are not installed.
 pub static TRAEFIK_WITH_GATEWAY: LazyLock<String> = LazyLock::new(|| {
     let argument = |flag: &str| format!("            - --{flag}\n");
     let service = "providers.kubernetesgateway.statusaddress.service";

@@ -21,7 +21,7 @@ pub use options::{DeleteOptions, OperationOptions};
 #[derive(Debug)]
 pub struct CompanionWrite {
     pub group: &'static str,
-    /// The plural resource name of the other object.
+    /// The plural resource name of the object that is written together with the request's own object.
     pub resource: &'static str,
     /// The desired object, with the resourceVersion at which it was read. If the stored object has changed by then, nothing is written and
     /// the plugin is called again.
@@ -68,7 +68,7 @@ pub trait Admission: Send + Sync + 'static {
     }
 }
 
-/// A resource under one of the groups and versions in which it is served, with the kind of its request bodies there.
+/// A resource in one of the API groups and versions that serve it, together with the kind of its request bodies in that version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceMapping {
     pub group: Text,
@@ -80,7 +80,8 @@ pub struct ResourceMapping {
     pub kind: GroupVersionKind,
 }
 
-/// Equivalent resources, conversion and defaulting, for plugins that pass objects to webhooks and policies in another version.
+/// Looks up equivalent resources, converts objects between them, and applies defaults. It is for plugins that pass an object to a webhook
+/// or policy in a version other than the request's.
 #[async_trait]
 pub trait ObjectInterfaces: Send + Sync + 'static {
     /// Returns every mapping that serves the same objects, in upstream's order: all versions of the resource, and another group's resource

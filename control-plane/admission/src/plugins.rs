@@ -1,7 +1,7 @@
 //! The admission plugins in upstream's order, each with one file and one row in the table.
 //!
-//! Plugins decide from the watch caches. ResourceQuota has its usage written along with the object. Plugins know neither HTTP nor the
-//! store, and pass the kinds that they do not handle unchanged.
+//! Plugins read the cluster's state from the watch caches. The quota usage that ResourceQuota computes is committed together with the
+//! admitted object. Plugins know neither HTTP nor the store, and pass the kinds that they do not handle unchanged.
 //!
 //! Upstream: `pkg/kubeapiserver/options/plugins.go`.
 

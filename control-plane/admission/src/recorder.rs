@@ -56,7 +56,7 @@ impl RequestRecorder {
         self.0.lock().empty.clone()
     }
 
-    /// Remembers for the audit log which object the decoded body names.
+    /// Records the metadata that identifies the decoded request body `object`, for the audit log.
     pub fn decoded(&self, object: &Value) {
         let recorded = &mut *self.0.lock();
         if recorded.audited > AuditLevel::Nothing {
@@ -65,7 +65,7 @@ impl RequestRecorder {
         }
     }
 
-    /// The values of [`Self::IDENTITY`] in the decoded body; empty where there are none.
+    /// Returns the name, uid and resourceVersion ([`Self::IDENTITY`]) in the decoded request body. A missing field is an empty string.
     pub fn identity(&self) -> [String; 3] {
         self.0.lock().identity.clone()
     }

@@ -1,4 +1,4 @@
-//! An API server over a store in memory, on plain HTTP, that lets everyone do everything: to try clients against.
+//! An example API server for trying out clients. It uses an in-memory store and plain HTTP, and allows every request.
 //!
 //! `cargo run -p api-server --example serve_api [ADDRESS]`
 

@@ -142,7 +142,7 @@ impl Aggregator {
         highest(&|remote| remote.lists(plural)).or_else(any)
     }
 
-    /// Returns a counter that stays the same as long as the aggregated servers' parts of the discovery and OpenAPI documents do.
+    /// Returns a counter that changes whenever an aggregated server's part of the discovery or OpenAPI documents changes.
     pub fn state(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
@@ -168,7 +168,8 @@ impl Aggregator {
         }
     }
 
-    /// Rebuilds the snapshot from the APIServices, and returns the servers whose discovery may have changed.
+    /// Rebuilds the aggregator's snapshot of the APIServices, and returns the aggregated servers whose discovery documents may have
+    /// changed.
     fn draw(&self) -> Vec<Arc<Remote>> {
         let before = self.now.load();
         let mut snapshot = Snapshot::default();

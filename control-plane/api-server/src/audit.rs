@@ -101,7 +101,7 @@ pub(crate) struct Auditor(Arc<Shared>);
 
 struct Shared {
     policy: Policy,
-    /// Whether callers in this process (scheduler, controllers) are subject to the policy too.
+    /// Whether the audit policy also applies to requests from within this process, such as those of the scheduler and the controllers.
     in_process: bool,
     log: Log,
 }

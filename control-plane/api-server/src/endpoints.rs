@@ -1,6 +1,6 @@
 //! The HTTP side of a request: request and response, bodies, query options, content negotiation, decoding and encoding.
 //!
-//! Knows no verb, and nothing of the running server.
+//! This module does not depend on the handlers of the API verbs, or on the state of the running server.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints`.
 

@@ -1,4 +1,4 @@
-//! The API for callers in the process: the same pipeline, without HTTP.
+//! Serves the API to callers in the same process. Their requests pass through the same pipeline as others, but without HTTP.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/config_selfclient.go`.
 
@@ -42,7 +42,7 @@ impl Loopback {
             .ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
     }
 
-    /// Watches all objects of a resource. For an aggregated API, the stream has every update, even those that `scope` excludes.
+    /// Watches the objects of a resource that are in `scope`. For an aggregated API, `scope` is ignored, and the stream has every update.
     fn watch_scope(&self, group: &str, plural: &str, scope: Scope) -> Result<WatchStream, Status> {
         let core = self.core()?;
         if core.aggregator.serves(group, plural).is_some() {
@@ -66,7 +66,8 @@ impl Loopback {
     }
 }
 
-/// Returns the User-Agent that upstream's component of this name sends. It names the field manager, and appears in the audit log.
+/// Returns the User-Agent that the upstream component with the user name `user` sends, such as `kube-scheduler`. The User-Agent determines
+/// the name of the field manager, and appears in the audit log.
 fn agent(user: &str) -> HeaderValue {
     HeaderValue::from_static(match user {
         "system:apiserver" => "kube-apiserver",
@@ -140,7 +141,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Waits for the next batch of events. They are produced lazily, because the JSON of all packed objects may not fit into memory.
+    /// Waits for the next batch of events. The events are produced lazily, because the cache holds some objects in a compact form, and
+    /// their full JSON may not all fit into memory at once.
     async fn step(self) -> Option<(impl Iterator<Item = RawEvent> + Send, Self)> {
         let Self {
             caches,

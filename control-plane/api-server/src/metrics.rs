@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 
 pub(crate) use requests::{RequestTimer, remove_resources};
 
-/// The metrics that belong to one server; the others are statics.
+/// The metrics that belong to one API server instance. All other metrics are process-wide statics.
 pub(crate) struct Metrics {
     /// The runtime on which requests run. It is stored because scrapes run on the heavy work pool instead.
     pub runtime: Handle,

@@ -1,7 +1,7 @@
-//! The filter chain that every request passes, from its head to its response.
+//! The filter chain that every request passes through, from its headers to its response.
 //!
-//! Parse the URL, authenticate, authorize, wait for a seat, run the verb; write the audit event. Callers in the process come in here like those
-//! from the network.
+//! The chain parses the URL, authenticates, authorizes, waits for a flow control seat, runs the verb's handler, and writes the audit event.
+//! Requests from within the process pass through it like those from the network.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters`.
 
@@ -64,10 +64,11 @@ impl Core {
         response
     }
 
-    /// Runs a request.
+    /// Handles an API request.
     ///
     /// # Errors
-    /// The `Status` that the client gets.
+    ///
+    /// Returns the `Status` that is sent to the client if the request fails.
     pub async fn handle(self: &Arc<Self>, request: Request) -> Result<Response, Status> {
         self.process(request, &Arc::default(), &mut None).await.0
     }

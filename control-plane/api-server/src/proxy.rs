@@ -149,11 +149,12 @@ async fn send(
     Ok(response)
 }
 
-/// Returns the body of a successful response.
+/// Returns the body of a proxied response, unless its status is 4xx or 5xx.
 ///
 /// # Errors
 ///
-/// Returns the error that a 4xx or 5xx response contains. Until this call, such a response is passed on like any other.
+/// Returns the error that a 4xx or 5xx response contains. Such a response becomes an error only here: the proxy itself relays it like any
+/// other response.
 pub(crate) async fn succeeded(response: Response) -> Result<ResponseBody, Status> {
     if !response.status.is_client_error() && !response.status.is_server_error() {
         return Ok(response.body);

@@ -231,7 +231,8 @@ impl ApiServer {
     }
 }
 
-/// Connects the loopback backend to the server and starts the extensions, both of which were created before the server.
+/// Gives the loopback backend its reference to the server, and starts the extensions. The backend and the extensions were created before
+/// the server, so they could not get that reference earlier.
 fn connect(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>) {
     backend.fill(core.clone());
     let host = Arc::new(ExtensionHost {
@@ -320,7 +321,7 @@ async fn start_flow_control(
     tasks.spawn(check.keep_running(core.stop.clone(), move || controller.clone().run()));
 }
 
-/// Starts compaction and the readiness probe.
+/// Starts the background tasks for the store's compaction and for the API server's readiness probe.
 fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
     let (caches, stop) = (core.caches.clone(), core.stop.clone());
     let check = core.health.check("compaction", TASK_FIX);

@@ -9,7 +9,7 @@ use auth::{Authentication, ServiceAccountTokens, TokenConfig};
 
 pub(crate) use cluster::pki;
 
-/// Authentication over fresh certificates and keys.
+/// Builds an `Authentication` for tests, with newly generated certificates and keys.
 pub(crate) fn authentication(reader: Arc<Objects>) -> Authentication {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());

@@ -109,7 +109,7 @@ async fn a_write_is_seen_by_the_next_read_and_conflicts_are_reported() {
 }
 
 #[tokio::test]
-async fn patches_apply_to_the_newest_state() {
+async fn concurrent_patches_each_apply_to_the_latest_version_of_the_object() {
     let server = start().await;
     server.post(MAPS, &map("a", "1")).await.expect("create");
     let path = format!("{MAPS}/a");
@@ -254,7 +254,7 @@ async fn a_paginated_list_can_continue_after_its_revision_is_compacted() {
 }
 
 #[tokio::test]
-async fn deleted_objects_wait_for_their_finalizers_and_pods_for_their_nodes() {
+async fn deletion_waits_for_an_objects_finalizers_and_for_the_node_of_a_bound_pod() {
     let server = start().await;
     let mut held = map("a", "1");
     held["metadata"]["finalizers"] = json!(["example.com/f"]);
@@ -446,7 +446,7 @@ async fn a_watch_honors_selectors_and_marks_the_end_of_initial_events() {
 }
 
 #[tokio::test]
-async fn bad_input_gets_upstreams_errors() {
+async fn invalid_requests_get_the_same_errors_as_from_upstream() {
     let server = start().await;
     let cases: [(&str, &str, u16); 5] = [
         ("{", "application/json", 400),

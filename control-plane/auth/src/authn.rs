@@ -89,8 +89,8 @@ impl Authentication {
         Ok((user, audiences))
     }
 
-    /// Authenticates a token that is not a service account token. It is valid for the API server's own audiences, unless the webhook names
-    /// others.
+    /// Authenticates a token that is not a service account token, and returns the user and the audiences among `target` for which the token
+    /// is valid. The token is valid for the API server's own audiences, unless the authentication webhook names others.
     async fn other_token(
         &self,
         token: &str,

@@ -188,7 +188,7 @@ fn outcome(user: &UserInfo, query: &AccessQuery<'_>, decision: &Decision) -> Res
     }
 }
 
-/// The 403 for a denied query.
+/// Returns the 403 Status for a request that the authorizer has denied.
 pub fn denied(user: &UserInfo, query: &AccessQuery<'_>, reason: &str) -> Status {
     let request = DeniedRequest {
         user: &user.name,

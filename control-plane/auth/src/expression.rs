@@ -10,9 +10,9 @@ use serde_json::Value;
 pub(crate) enum Variable {
     /// The payload of a JWT.
     Claims,
-    /// The user that the claims were mapped to.
+    /// The CEL variable for the user that a JWT's claims were mapped to.
     User,
-    /// The spec of a SubjectAccessReview.
+    /// The variable `request`, which holds the spec of a SubjectAccessReview.
     Request,
 }
 

@@ -1,7 +1,7 @@
-//! The interfaces of authentication (who is asking) and authorization (whether they may).
+//! The interfaces of authentication (who makes a request) and authorization (whether the request is allowed).
 //!
-//! The pipeline calls these traits, and the implementations (certificates, tokens, RBAC) are behind them. So the pipeline knows no
-//! mechanism, and no mechanism knows HTTP serving.
+//! The request pipeline calls only these traits, and mechanisms such as certificates, tokens and RBAC implement them. So the pipeline does
+//! not depend on any mechanism, and no mechanism depends on the HTTP server.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/user`, `staging/src/k8s.io/apiserver/pkg/authorization/authorizer`.
 
@@ -30,7 +30,8 @@ impl UserInfo {
     }
 }
 
-/// The chain of certificates that a client showed in its TLS handshake, its own first. Checked against no CA yet.
+/// The certificate chain that a client presented in its TLS handshake, with the leaf certificate first. It has not been verified against
+/// any CA yet.
 #[derive(Clone, Debug)]
 pub struct PeerCertificates(pub Arc<[CertificateDer<'static>]>);
 
@@ -102,7 +103,7 @@ pub trait Authorizer: Send + Sync + 'static {
     }
 }
 
-/// Acting as someone else (`kubectl --as`).
+/// Handles impersonation, in which a request acts as another user (`kubectl --as`).
 #[async_trait]
 pub trait Impersonation: Send + Sync + 'static {
     /// Returns the user that the headers ask to impersonate, or `None` if they ask for no impersonation.

@@ -1,7 +1,7 @@
-//! Role-based access control: who may do what, by roles and bindings, as Kubernetes' RBAC (`rbac.authorization.k8s.io/v1`).
+//! Role-based access control as in Kubernetes (`rbac.authorization.k8s.io/v1`): roles and bindings decide who may do what.
 //!
-//! Reads roles and bindings from the watch caches only. Evaluation is pure over a compiled form; what the cluster starts
-//! with is data (`bootstrap_policy.txt`). Knows nothing of HTTP, tokens or certificates.
+//! Roles and bindings are read only from the watch caches, and are compiled into a form that is evaluated without I/O. The cluster's
+//! default roles and bindings are in the data file `bootstrap_policy.txt`. This module does not depend on HTTP, tokens or certificates.
 //!
 //! Upstream: `plugin/pkg/auth/authorizer/rbac`.
 

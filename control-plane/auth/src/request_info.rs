@@ -1,7 +1,7 @@
 //! The attributes of a request: its URL, parsed once, in the terms that authorization and the request handlers use.
 //!
 //! The rules are those of Kubernetes' API conventions: `/api/v1/...` and `/apis/GROUP/VERSION/...` are resource requests, and anything else
-//! is a non-resource path. Knows no table of kinds.
+//! is a non-resource path. Parsing does not depend on which kinds are served.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/request/requestinfo.go`.
 
@@ -39,7 +39,8 @@ pub struct RequestInfo {
     pub is_named: bool,
 }
 
-/// Subresources of a namespace: `/namespaces/NAME/status` is no resource in that namespace.
+/// The subresources of a Namespace. For example, `/namespaces/NAME/status` addresses the Namespace's status, and not a resource called
+/// `status` in that namespace.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl RequestInfo {
@@ -170,7 +171,8 @@ fn wants_watch(query: &str) -> bool {
         .is_some_and(|v| api_machinery::query_bool(&v))
 }
 
-/// The name that a field selector `metadata.name=NAME` pins a list to: authorization treats it as the object's name.
+/// Returns the name to which the query's field selector `metadata.name=NAME` restricts a list. Authorization treats it as the name of the
+/// requested object.
 fn selected_name(query: &str) -> Option<String> {
     let text = query_values(query, "fieldSelector").next()?;
     let selector = FieldSelector::parse(&text).ok()?;
@@ -187,7 +189,7 @@ pub(crate) fn query_values<'a>(query: &'a str, key: &'a str) -> impl Iterator<It
         .map(|(_, v)| v)
 }
 
-/// All parameters, decoded, in order.
+/// Returns the decoded key and value of each parameter in a query string, in order.
 pub fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     query.split('&').filter(|p| !p.is_empty()).map(|pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));

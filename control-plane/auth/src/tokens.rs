@@ -1,7 +1,7 @@
-//! Service account tokens: issuing bound tokens (`serviceaccounts/token`), verifying them, and the documents with which other parties can
-//! verify them (OpenID discovery).
+//! Service account tokens. This module issues bound tokens (`serviceaccounts/token`), verifies them, and builds the OpenID discovery
+//! documents with which other parties can verify them.
 //!
-//! A token is valid while its signature and times are valid and the objects that it is bound to exist. Knows nothing of HTTP.
+//! A token is valid while its signature and times are valid and the objects that it is bound to exist. This module knows nothing of HTTP.
 //!
 //! Upstream: `pkg/serviceaccount`.
 

@@ -17,7 +17,8 @@ pub const LIMIT_PER_OBJECT: u64 = 10_000_000;
 /// The total cost limit of the match conditions of one webhook or policy.
 pub const LIMIT_OF_MATCH_CONDITIONS: u64 = 2_500_000;
 
-/// The step limit of all evaluations that share a budget: about two seconds. Steps count the work that upstream's costs leave out.
+/// The limit on the steps of all CEL evaluations that share a budget, which corresponds to about two seconds. A step is a unit of the
+/// evaluation work that upstream's cost model does not count.
 const STEPS_PER_BUDGET: u64 = 400_000_000;
 
 /// The remaining cost budget that several evaluations share.

@@ -105,7 +105,8 @@ fn namespace() -> Type<'static> {
 }
 
 impl Environment<'_> {
-    /// The environment of an admission expression. Objects are `dyn` in it: their fields are found when it runs.
+    /// Returns the CEL environment for admission expressions. Objects have the type `dyn` in it, so their fields are resolved only when an
+    /// expression runs.
     pub fn admission(variables: AdmissionVariables) -> Environment<'static> {
         let mut environment = Environment::new()
             .variable("object", Type::Dyn)

@@ -19,7 +19,7 @@ pub(crate) enum Kind {
     Missing,
     Literal(Value<'static>),
     Name(String),
-    /// `operand.field`; with `optional`, `operand.?field`.
+    /// A field selection: `operand.field`, or `operand.?field` if `optional` is set.
     Select {
         operand: Box<Expression>,
         field: String,
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
         target: Option<Box<Expression>>,
         arguments: Vec<Expression>,
     },
-    /// `a && b && c`, or the same with `||`.
+    /// A chain of terms that are joined by one logical operator: `a && b && c`, or `a || b || c`.
     Logic {
         all: bool,
         terms: Vec<Expression>,
@@ -76,7 +76,8 @@ pub(crate) struct Field {
 #[derive(Debug)]
 pub(crate) struct Fold {
     pub(crate) range: Expression,
-    /// The name of the first iteration variable. Alone, it holds the item or key. With a second variable, it holds the index or key.
+    /// The name of the first iteration variable. If it is the only variable, it is bound to a list's item or a map's key. If there is a
+    /// second variable, the first is bound to a list's index or a map's key.
     pub(crate) first: String,
     pub(crate) second: Option<String>,
     pub(crate) kind: FoldKind,

@@ -102,7 +102,7 @@ impl<'v> Authorization<'v> {
         }
     }
 
-    /// Performs the authorization check for `verb`. Returns `None` if the check is incomplete.
+    /// Performs the authorization check for `verb`. Returns `None` if the expression has not selected a path or a resource to check.
     pub(crate) fn check(&self, verb: &str) -> Option<Decision> {
         let target = match &self.step {
             Step::Path(path) => Target::Path(path),

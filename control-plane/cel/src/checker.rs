@@ -193,7 +193,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// The type of a variable, or of a type's name.
+    /// Returns the type of the identifier `name`, which may be a variable or the name of a type. Returns `None` if it is neither.
     fn name(&mut self, name: &str) -> Option<Type<'s>> {
         if let Some((_, kind)) = self.locals.iter().rev().find(|(local, _)| local == name) {
             return Some(kind.clone());
@@ -231,7 +231,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         found
     }
 
-    /// The type of a field. Fields of optional values are optional.
+    /// Returns the type of the field `field` of a value of the type `operand`. If the operand is optional, the result is optional too.
     fn field(&mut self, id: Id, operand: &Type<'s>, field: &str) -> Type<'s> {
         let operand = self.unifier.settled(operand, false);
         let (target, optional) = match &operand {

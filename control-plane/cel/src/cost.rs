@@ -40,7 +40,7 @@ pub(crate) enum CostRule {
     Replace,
     Split,
     Join,
-    /// The cost of visiting every element.
+    /// The cost of a CEL function that visits every element of a collection.
     Elements,
     Selector,
     Address,

@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 /// The maximum number of steps in one evaluation. A step takes about 5 ns.
 const MAX_STEPS: u64 = 20_000_000;
 
-/// The steps charged for each value in a new list, mostly for the memory that it takes.
+/// The number of evaluation steps that are charged for each value in a new list, mostly for the memory that the value takes.
 const STEPS_PER_VALUE: usize = 8;
 
 /// The maximum size of one string that an expression may build, in bytes.
@@ -57,7 +57,7 @@ impl CostTracker {
         Ok(())
     }
 
-    /// Charges for `count` values before they are put into a new list.
+    /// Charges the cost of `count` values, before they are put into a new list.
     pub(crate) fn values(&mut self, count: usize) -> Result<(), Error> {
         self.step(count.saturating_mul(STEPS_PER_VALUE))
     }

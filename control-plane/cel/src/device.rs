@@ -17,7 +17,7 @@ use crate::value::{Key, Library, Map, OwnedMap, Value};
 const DOMAIN_BYTES: i64 = 63;
 const IDENTIFIER_BYTES: i64 = 32;
 const VALUE_BYTES: i64 = 64;
-/// The maximum number of entries in each map of a device.
+/// The maximum number of entries in each map of the CEL variable `device`.
 const ENTRIES: i64 = 32;
 
 impl Environment<'_> {

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-/// An evaluation that failed; the text is upstream's.
+/// An error in the evaluation of a CEL expression. Its message is the same as upstream's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

@@ -466,7 +466,7 @@ impl NodeEstimate {
     }
 }
 
-/// Whether values of the type all have the size one.
+/// Returns whether the type is a scalar, so that all its values count as size 1 in cost estimates.
 fn is_scalar(kind: &Type<'_>) -> bool {
     match kind {
         Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Duration | Type::Timestamp => {

@@ -1,7 +1,8 @@
-//! The table of functions and operators, with their signatures, costs and implementations.
+//! The table of CEL functions and operators, with their signatures, costs and implementations.
 //!
-//! Each library is a file of rows. A row has the function's name, its cost rule, its implementation, and one signature per overload:
-//! `string.(string, int): int` is a method of strings, and `(string): ip` is a global function. Capital letters are type parameters.
+//! Each library of functions has its own file, with one table row per function. A row has the function's name, its cost rule, its
+//! implementation, and one signature per overload: `string.(string, int): int` is a method of strings, and `(string): ip` is a global
+//! function. Capital letters in a signature are type parameters.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library`.
 
@@ -94,7 +95,8 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     .collect()
 });
 
-/// Looks up a function by name.
+/// Looks up a function by name. The functions for building patches are found only if `with_patches` is set, and functions of later
+/// Kubernetes versions are not found.
 pub(crate) fn function(name: &str, with_patches: bool) -> Option<&'static Function> {
     let found = FUNCTIONS.get(name)?;
     let is_later = |(later, since): &(&str, KubernetesVersion)| {
@@ -112,7 +114,8 @@ pub(crate) fn is_conversion(name: &str) -> bool {
     )
 }
 
-/// The type of a value that a name in an expression denotes, such as `int` in `type(x) == int`.
+/// Returns the type that `name` denotes when it is used as a value in an expression, such as `int` in `type(x) == int`. Returns `None` if
+/// it is not the name of a type.
 pub(crate) fn type_of_name(name: &str) -> Option<Type<'static>> {
     use crate::types::LibraryType::{Cidr, Ip};
     Some(match name {

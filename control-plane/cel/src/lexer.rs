@@ -199,7 +199,8 @@ fn number(text: &str) -> (TokenKind, usize) {
     }
 }
 
-/// Scans a quoted literal with its optional prefix letters. Returns `None` if the text does not start with one.
+/// Scans a string or bytes literal, including its optional prefix letters `b` and `r`. Returns the token's kind and length, or an error
+/// with the number of bytes to skip if the literal is not terminated. Returns `None` if `text` does not start with such a literal.
 fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     let (kind, after) = match text.strip_prefix(['b', 'B']) {
         Some(after) => (TokenKind::Bytes, after),

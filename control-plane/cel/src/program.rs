@@ -96,7 +96,7 @@ struct BindNode {
 }
 
 impl Program {
-    /// The work of compiling its regular expressions, in the unit of [`Budget::steps`].
+    /// Returns the cost of compiling this program's regular expressions, in the unit of [`Budget::steps`].
     pub fn pattern_steps(&self) -> u64 {
         self.pattern_steps as u64
     }

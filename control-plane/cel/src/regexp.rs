@@ -17,7 +17,8 @@ use regex_syntax::utf8::Utf8Sequences;
 
 use alphabet::Alphabet;
 
-/// The maximum length of a regular expression, in bytes. Parsing some constructs scans ahead to the end.
+/// The maximum length of a regular expression, in bytes. It is limited because the parser scans ahead to the end of the expression for some
+/// constructs.
 const MAX_LENGTH: usize = 64 << 10;
 /// The maximum number of steps for parsing one regular expression. A step takes about ten nanoseconds.
 const MAX_STEPS: usize = 100_000_000;
@@ -27,7 +28,8 @@ const MAX_SIZE: usize = 500_000;
 const BASE_SIZE: usize = 200;
 /// The maximum total size of the cached compiled expressions. Further expressions are compiled for each use.
 const CACHED_SIZE_LIMIT: usize = 4_000_000;
-/// A backstop for the compiler, well above what [`MAX_SIZE`] takes.
+/// The size limit in bytes that is passed to the regular expression compiler. It is only a safeguard, well above what an expression of
+/// [`MAX_SIZE`] needs.
 const MAX_COMPILED_BYTES: usize = 64 << 20;
 /// The bytes of per-thread match cache allowed for each unit of an expression's size, up to a fixed maximum.
 const CACHE_BYTES_PER_SIZE: usize = 256;
@@ -79,8 +81,8 @@ impl Regexp {
         }
     }
 
-    /// Returns the work that [`Regexp::new`] would do, in steps of about ten nanoseconds. Computing it takes time linear in the pattern's
-    /// length.
+    /// Estimates the work that [`Regexp::new`] would do for `pattern`, in steps of about ten nanoseconds. The estimate itself takes time
+    /// linear in the pattern's length.
     pub fn steps_to_read(pattern: &str) -> usize {
         translated(pattern).map_or(pattern.len(), |(_, steps)| steps)
     }
@@ -160,7 +162,8 @@ impl Drop for Regexp {
     }
 }
 
-/// The expression in the syntax of the `regex` crate, and the steps that parsing it takes.
+/// Translates a regular expression into the syntax of the `regex` crate. Returns the translation, and the cost of parsing it as a number of
+/// steps.
 fn translated(pattern: &str) -> Result<(String, usize), RegexpError> {
     if pattern.len() > MAX_LENGTH {
         return Err(RegexpError::TooLarge);

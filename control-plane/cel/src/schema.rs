@@ -19,7 +19,8 @@ pub trait Schema: Send + Sync {
     /// Returns whether the schema is `nullable`.
     fn is_nullable(&self) -> bool;
 
-    /// `x-kubernetes-embedded-resource`: apiVersion, kind and metadata are there even where the schema does not say so.
+    /// Returns whether `x-kubernetes-embedded-resource` is set. Such an object has the fields `apiVersion`, `kind` and `metadata` even if
+    /// the schema does not declare them.
     fn is_embedded_resource(&self) -> bool {
         false
     }
@@ -32,7 +33,7 @@ pub trait Schema: Send + Sync {
         0
     }
 
-    /// The length in bytes of the longest string in `enum`; none where there is no `enum`.
+    /// Returns the length in bytes of the longest string in the schema's `enum`, or `None` if the schema has no `enum`.
     fn longest_choice(&self) -> Option<usize> {
         None
     }
@@ -43,17 +44,17 @@ pub trait Schema: Send + Sync {
     }
 }
 
-/// The type of a value with its format, and the schemas of what it holds.
+/// The type and format of a value and, for a list or map, the schema of its elements.
 #[derive(Clone, Copy)]
 pub enum Shape<'s> {
     /// `type: object` with `properties`, or with nothing that describes its content.
     Object,
     /// `type: object` with a schema as `additionalProperties`.
     Map(&'s dyn Schema),
-    /// `type: array`.
+    /// A schema with `type: array`. It holds the schema of the items and the list type.
     List(&'s dyn Schema, ListKind<'s>),
     String,
-    /// `format: byte`: base64 in JSON.
+    /// A string with `format: byte`, which holds bytes that are base64-encoded in JSON.
     Bytes,
     /// A string with `format: duration`.
     Duration,
@@ -69,11 +70,12 @@ pub enum Shape<'s> {
     /// A value without a type (`x-kubernetes-preserve-unknown-fields`). Expressions cannot access it, but it counts when objects are
     /// compared.
     Unknown,
-    /// Any JSON. In all maps within it, a key may be written with the escapes of properties.
+    /// Any JSON value. In all maps within it, an expression may write a key with the same escapes as a property name.
     Any,
 }
 
-/// The schema of a token's claims and of a user in login rules: `claims.act__dash__as` is the claim `act-as`.
+/// The schema of a token's claims and of a user in authentication rules. Field names are escaped in expressions: `claims.act__dash__as` is
+/// the claim `act-as`.
 pub struct EscapedJson;
 
 impl Schema for EscapedJson {
@@ -126,7 +128,7 @@ pub fn smallest_size<S: Schema + ?Sized>(schema: &S) -> i64 {
     }
 }
 
-/// The root of a resource: a schema whose objects have apiVersion, kind and metadata, though it may not say so.
+/// The root schema of a resource. Its objects have `apiVersion`, `kind` and `metadata`, even if the wrapped schema does not declare them.
 #[derive(Clone, Copy)]
 pub struct Resource<'s>(pub &'s dyn Schema);
 
@@ -160,7 +162,8 @@ impl Schema for Resource<'_> {
     }
 }
 
-/// The schemas of the fields that every resource has: strings, and metadata with two string fields.
+/// The schemas of the fields that every resource has: `kind` and `apiVersion`, which are strings, and `metadata`, which has two string
+/// fields.
 enum Meta {
     Text,
     /// A string of at most this many characters.
@@ -214,7 +217,8 @@ fn describes_resource(schema: &dyn Schema) -> bool {
         })
 }
 
-/// The schema of a property as expressions see it.
+/// Returns the schema of the property `name` as CEL expressions see it. An embedded resource always has `kind`, `apiVersion` and
+/// `metadata`, even if its schema does not declare them.
 pub(crate) fn property<'s>(schema: &'s dyn Schema, name: &str) -> Option<&'s dyn Schema> {
     let always: &'static dyn Schema = match name {
         "kind" | "apiVersion" => &Meta::Text,
@@ -227,7 +231,8 @@ pub(crate) fn property<'s>(schema: &'s dyn Schema, name: &str) -> Option<&'s dyn
     schema.property(name)
 }
 
-/// Returns the maximum length, or number of items or entries, that a request can carry for a schema. Cost estimates use it.
+/// Returns the maximum size of a value of this schema in a request: the length of a string, the number of items of a list, or the number of
+/// entries of a map. Cost estimates use it.
 pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
     const REQUEST: i64 = 3 * 1024 * 1024;
     let given = schema.max_size().map(|size| size.max(0));

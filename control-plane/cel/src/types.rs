@@ -89,7 +89,7 @@ pub struct Object<'s> {
 enum Fields<'s> {
     Schema(&'s dyn Schema),
     Declared(Arc<[(Arc<str>, Type<'s>)]>),
-    /// Every name is a field of any type, as in the objects that a mutation applies.
+    /// Any field name is allowed, and each field can have any type. The objects that a mutation applies are of this kind.
     Any,
     /// The fields of one JSON patch operation.
     Patch,
@@ -111,7 +111,8 @@ impl<'s> Object<'s> {
         &self.name
     }
 
-    /// The type of a field by the name that expressions use.
+    /// Returns the type of the field `name`, or `None` if there is no such field. `name` is spelled as in CEL expressions, with special
+    /// characters escaped.
     pub(crate) fn field(&self, name: &str) -> Option<Type<'s>> {
         match &self.fields {
             Fields::Schema(schema) => {
@@ -166,7 +167,7 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// An object with fields of these types.
+    /// Returns an object type named `name`, with the given field names and types.
     pub fn object(name: &str, fields: impl IntoIterator<Item = (Arc<str>, Type<'s>)>) -> Type<'s> {
         Type::Object(Object {
             name: name.into(),
@@ -202,7 +203,7 @@ impl<'s> Type<'s> {
         Type::Optional(Arc::new(inner))
     }
 
-    /// Whether both are the same type, down to their parts.
+    /// Returns whether `self` and `other` are the same type, including their element, key and value types.
     pub fn is(&self, other: &Type<'_>) -> bool {
         match (self, other) {
             (Type::List(a), Type::List(b))
@@ -220,7 +221,8 @@ impl<'s> Type<'s> {
         matches!(self, Type::Dyn)
     }
 
-    /// Formats the type for error messages: `timestamp` and `null`, where [`Display`](fmt::Display) has the full names.
+    /// Formats the type for error messages. It uses the short names `timestamp` and `null`, whereas [`Display`](fmt::Display) uses the full
+    /// names.
     pub(crate) fn in_messages(&self) -> TypeDisplay<'_, 's> {
         TypeDisplay {
             kind: self,

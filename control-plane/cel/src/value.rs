@@ -56,7 +56,7 @@ pub enum Value<'v> {
     Message(Arc<Message<'v>>),
     /// The policy's variables, each evaluated when it is first used.
     Variables,
-    /// JSON without a type in its schema: it can only be compared.
+    /// A JSON value whose schema declares no type. Expressions can only compare it.
     Unknown(Unknown<'v>),
 }
 
@@ -67,7 +67,7 @@ pub enum Text<'v> {
     Shared(Arc<str>),
 }
 
-/// A value of a type that a library defines.
+/// A value of a type that one of Kubernetes' CEL libraries defines, such as a quantity, a URL or an IP address.
 #[derive(Clone, Debug)]
 pub enum Library<'v> {
     Quantity(Arc<api_machinery::Quantity>),
@@ -125,7 +125,7 @@ impl<'v> Value<'v> {
         from_json(json, Some(schema))
     }
 
-    /// `optional.of(value)` or `optional.none()`.
+    /// Creates a CEL optional: `optional.of(value)` for `Some`, and `optional.none()` for `None`.
     pub fn optional(value: Option<Value<'v>>) -> Value<'v> {
         Value::Optional(value.map(Arc::new))
     }
@@ -163,7 +163,9 @@ impl<'v> Value<'v> {
         }
     }
 
-    /// The size that costs are counted by: characters, bytes, items, entries, and one for all else.
+    /// Returns the value's size for cost accounting: the characters of a string, the length of a byte string, the items of a list, the
+    /// entries of a map, and the bytes of an IP address or CIDR prefix. An optional has the size of its value, and every other value has
+    /// the size 1.
     pub(crate) fn size(&self) -> u64 {
         match self {
             Value::String(text) => characters(text) as u64,

@@ -32,7 +32,7 @@ fn outcome(expression: &str) -> String {
 }
 
 #[test]
-fn expressions_evaluate_to_what_the_table_says() {
+fn each_expression_in_expressions_txt_evaluates_to_its_expected_result() {
     let mut wrong = Vec::new();
     let lines = include_str!("expressions.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with("# ")) {

@@ -144,7 +144,7 @@ fn expressions() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn any_expression_runs_within_its_limits() {
+fn random_expressions_finish_without_a_panic() {
     runner(4000)
         .run(&expressions(), |text| {
             run(&text);
@@ -154,7 +154,7 @@ fn any_expression_runs_within_its_limits() {
 }
 
 #[test]
-fn expressions_that_grow_with_every_step_are_stopped() {
+fn expressions_with_runaway_size_or_depth_are_stopped_by_the_limits() {
     let chains = [
         ("[0]", ".map(x, [x, x])", " == [0]"),
         ("'ab'", ".replace('', 'abababab')", ".size() > 0"),

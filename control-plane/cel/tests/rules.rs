@@ -7,7 +7,7 @@ use cel::{
 };
 use serde_json::{Value as Json, json};
 
-/// A schema as OpenAPI writes it.
+/// A test schema that is backed by its OpenAPI JSON.
 struct Node {
     json: Json,
     parts: BTreeMap<String, Node>,
@@ -254,7 +254,7 @@ fn a_mutation_result_converts_to_json() {
 }
 
 #[test]
-fn set_differs_from_a_list_that_repeats_one_of_its_items() {
+fn a_set_is_not_equal_to_a_list_of_the_same_length_with_a_duplicate_item() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     check("self.spec.names == ['a', 'a']", "Bool(false)");
     check("self.spec.names == ['b', 'a']", "Bool(true)");

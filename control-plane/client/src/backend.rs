@@ -18,7 +18,7 @@ pub struct User {
 }
 
 impl User {
-    /// The API server as its own client. It has all permissions.
+    /// Returns the user `system:apiserver`, as which the API server makes its own requests. That user has all permissions.
     pub fn api_server() -> Arc<Self> {
         Arc::new(Self {
             name: "system:apiserver".into(),
@@ -38,7 +38,7 @@ impl User {
         })
     }
 
-    /// A component with a user name of its own, such as `system:kube-scheduler`.
+    /// Creates the user of a component that has its own user name, such as `system:kube-scheduler`.
     pub fn component(name: &str) -> Arc<Self> {
         Arc::new(Self {
             name: name.into(),
@@ -57,7 +57,8 @@ pub enum Verb {
     Delete,
 }
 
-/// The media type of an in-process update of a status whose object lacks its `spec`. Admission and the audit log see the stored `spec`.
+/// The media type of an in-process status update whose body leaves out the object's `spec`. Admission and the audit log see the object with
+/// its stored `spec`.
 pub const WITHOUT_SPEC: &str = "application/json;spec=stored";
 
 /// One in-process request, with the same parts as an HTTP request.
@@ -67,7 +68,7 @@ pub struct Call {
     pub verb: Verb,
     /// Path and query, e.g. `/api/v1/namespaces/default/pods?limit=5`.
     pub path: String,
-    /// Media type of the body; `application/json`, except for a patch and for [`WITHOUT_SPEC`].
+    /// The media type of the body. It is `application/json`, except for a patch and for a status update that uses [`WITHOUT_SPEC`].
     pub content_type: &'static str,
     pub body: Bytes,
     /// The leadership term under which the writer acts. The store rejects the write if that term has ended.
@@ -93,10 +94,12 @@ pub type WatchStream = Pin<Box<dyn Stream<Item = RawEvent> + Send>>;
 /// The interface through which other components in the process call the API server.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Runs the whole pipeline; returns the JSON body, or the `Status` that a client would have got.
+    /// Runs the call through the API server's whole request pipeline. Returns the JSON body of the response, or the `Status` that an HTTP
+    /// client would have received.
     async fn call(&self, call: Call) -> Result<Bytes, Status>;
 
-    /// All objects of a resource, then every change. Trusted: not authorized, meant for shared informers.
+    /// Watches a resource: the stream yields all existing objects, and then every change. It performs no authorization, because it is meant
+    /// for the trusted shared informers.
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status>;
 
     /// Like [`Backend::watch`], but may leave out the updates that change none of the given members of `metadata`.

@@ -39,7 +39,7 @@ pub enum Patch {
     Json(Value),
     Merge(Value),
     Strategic(Value),
-    /// Server-side apply, which takes fields over from other managers.
+    /// A server-side apply patch. It is forced: `manager` takes over conflicting fields from other field managers.
     Apply {
         manager: &'static str,
         object: Value,
@@ -54,7 +54,7 @@ pub enum Propagation {
     Foreground,
 }
 
-/// Options of a delete; `None` leaves the default.
+/// The options of a delete request. A field that is `None` keeps the server's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
     pub grace_period_seconds: Option<i64>,
@@ -179,8 +179,8 @@ impl Client {
             .await
     }
 
-    /// Gives the object a new status, and fails with a conflict if it has changed. This sends only metadata and status, and does not parse
-    /// the response.
+    /// Replaces the object's status. It fails with a conflict if the stored object has changed since `object` was read. It sends only
+    /// metadata and status, and returns the response unparsed.
     pub async fn replace_status<K: Kind>(
         &self,
         object: &K,
@@ -274,7 +274,8 @@ impl Client {
         serde_json::from_slice(&response).map_err(|e| Status::internal_error(e.to_string()))
     }
 
-    /// Posts to the collection (without a name) or to a subresource, and does not parse the response.
+    /// Sends `body` in a POST request and returns the unparsed response. The request goes to the collection if `name` is empty, and
+    /// otherwise to the object's `subresource`.
     pub async fn post<K: Kind>(
         &self,
         namespace: Option<&str>,

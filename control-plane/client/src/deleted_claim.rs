@@ -22,8 +22,8 @@ const BINDING: [&str; 5] = [
     storage::BETA_STORAGE_PROVISIONER,
 ];
 
-/// How long to wait for a Node to report whether it keeps the data of a deleted local PersistentVolume, which stays until then, usually for
-/// about a second. After this time the node is considered down.
+/// How long to wait for a Node to report whether it keeps the data of a deleted local PersistentVolume. The PersistentVolume is not removed
+/// until the report arrives, which usually takes about a second. After this timeout the node is considered down.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
 /// The state of a claim's PersistentVolume at the time the claim was deleted. The claim does not record it, and the volume may have been
@@ -31,7 +31,7 @@ const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FormerVolume {
-    /// The node of a local volume.
+    /// The name of the node on which the volume was stored, if it was a local volume.
     node: Option<String>,
     is_retained: bool,
 }
@@ -84,10 +84,11 @@ impl Display for ClaimData {
     }
 }
 
-/// Returns where the data of the `deleted` claim is, and the claim as it is to be created with its old UID.
+/// Returns where the data of the `deleted` claim is, and the claim object to create in order to restore it with its old UID.
 ///
 /// # Errors
-/// `deleted` is no claim, or `client` cannot list PersistentVolumes and Nodes.
+///
+/// Fails if `deleted` is not a claim, or if `client` cannot list PersistentVolumes and Nodes.
 pub async fn recover_claim(
     client: &Client,
     deleted: &Value,
@@ -157,8 +158,8 @@ fn in_volume(
     }
 }
 
-/// Returns where the claim's data is, given that its PersistentVolume no longer exists. `node` is the node that had the volume, if it was
-/// local.
+/// Returns the state of a deleted claim's data, such as kept on a node or gone, when its PersistentVolume no longer exists. `node` is the
+/// node that had the volume, if the volume was local.
 fn without_volume(
     claim: &PersistentVolumeClaim,
     former: &FormerVolume,
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_persistent_volume_determines_where_a_deleted_claims_data_is() {
+    fn location_of_a_deleted_claims_data_is_derived_from_its_remaining_persistent_volume() {
         let check = |policy: &str, change: Value, expect: Option<ClaimData>| {
             let mut volume = json!({"metadata": {"name": "v", "annotations": {storage::PROVISIONED_BY: "any"}},
                 "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"name": "c", "namespace": "ns", "uid": "u"}}});

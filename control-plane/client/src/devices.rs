@@ -1,4 +1,4 @@
-//! The rules of dynamic resource allocation that scheduler and controllers must apply alike. Pure.
+//! The rules of dynamic resource allocation that the scheduler and the controllers must apply in the same way. This module does no I/O.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/resourceclaim`.
 
@@ -62,14 +62,14 @@ pub fn extended_claim_name(pod: &Pod) -> Option<&str> {
     Some(&extended.resource_claim_name)
 }
 
-/// The names of all claims that the pod is known to use.
+/// Returns the names of the pod's ResourceClaims, as far as those names are known yet.
 pub fn claim_names(pod: &Pod) -> impl Iterator<Item = &str> {
     let entries = pod_claims(pod).iter();
     let named = entries.filter_map(|entry| ClaimName::of(pod, entry).known());
     named.chain(extended_claim_name(pod))
 }
 
-/// The pod for which the claim was made.
+/// Returns the owner reference to the pod for which the claim was created, if there is one.
 pub fn owning_pod(claim: &ResourceClaim) -> Option<&OwnerReference> {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.find(|o| o.controller == Some(true) && o.kind == "Pod" && o.api_version == "v1")
@@ -134,7 +134,7 @@ pub fn reserve_for(claim: &mut ResourceClaim, pod: &Pod) {
     });
 }
 
-/// Whether the toleration covers the taint, by the rule for taints of nodes.
+/// Returns whether the toleration tolerates the device taint. The rules are the same as for node taints.
 pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     use k8s_openapi::api::core::v1::{Taint, Toleration};
     let toleration = Toleration {

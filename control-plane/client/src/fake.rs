@@ -15,7 +15,7 @@ use crate::{Backend, Call, ChangedObject, ChangedObjects, ObjectReader, WatchStr
 
 type Key = (String, String, String, String);
 
-/// An [`ObjectReader`] over a map.
+/// A fake [`ObjectReader`] that keeps its objects in a map.
 #[derive(Default)]
 pub struct Objects {
     by_key: RwLock<BTreeMap<Key, Arc<Value>>>,

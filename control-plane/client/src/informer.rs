@@ -33,8 +33,8 @@ pub use store::PartialMetadata;
 use store::{AnyArc, Entry, Store};
 pub use summaries::{Summaries, Summary};
 
-/// The kinds that are parsed on demand, because they grow with the workloads and no frequent step lists them. Objects of all other kinds
-/// stay parsed.
+/// The kinds whose objects informers parse only on demand, because their number grows with the workloads and no frequent operation lists
+/// them. Objects of all other kinds stay parsed in memory.
 const PARSED_ON_DEMAND: [&str; 8] = [
     "ControllerRevision",
     "Deployment",
@@ -116,7 +116,7 @@ impl<K> Clone for Change<K> {
 }
 
 impl<K> Change<K> {
-    /// The newest known form of the object.
+    /// Returns the object after the change or, for a deletion, its last known state.
     pub fn object(&self) -> &Arc<K> {
         match self {
             Self::Applied { new, .. } => new,

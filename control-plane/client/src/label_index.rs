@@ -29,7 +29,7 @@ pub fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut std::collections::HashM
     }
 }
 
-/// Objects by namespace and label.
+/// An index that finds objects by their namespace and one label.
 #[derive(Debug)]
 pub struct LabelIndex<T>(HashMap<u64, BTreeSet<T>>);
 
@@ -108,7 +108,7 @@ impl SelectorIndex {
         }
     }
 
-    /// The owners that may select an object with these labels.
+    /// Returns the keys of the owners in `namespace` whose selectors might match an object with these labels.
     pub fn candidates(&self, namespace: &str, labels: &Labels) -> Vec<Arc<ObjectKey>> {
         let labels = label_pairs(labels).chain([ANY]);
         let owners =
@@ -120,7 +120,7 @@ impl SelectorIndex {
     }
 }
 
-/// Keeps one copy of each set of labels: the pods of one template have the same.
+/// Keeps one shared copy of each distinct set of labels. This saves memory, because the pods of one template all have the same labels.
 #[derive(Default)]
 pub(crate) struct LabelInterner {
     sets: HashSet<Arc<Labels>>,
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_shared_by_all_objects_does_not_make_them_all_candidates() {
+    fn label_index_narrows_the_candidates_even_if_all_objects_share_one_label() {
         let (mut pods, mut services) = (LabelIndex::default(), SelectorIndex::default());
         let service = |app: usize| ObjectKey::new("ns", app.to_string());
         for app in 0..1000 {

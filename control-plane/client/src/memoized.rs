@@ -57,7 +57,7 @@ mod tests {
     use crate::fake::Objects;
 
     #[test]
-    fn a_value_is_computed_once_for_each_change() {
+    fn memoized_value_is_recomputed_only_after_its_objects_change() {
         let objects = Objects::default();
         let prepared: Memoized<usize, 1> = Memoized::new(&objects, "", ["things"]);
         let mut computed = 0;

@@ -24,7 +24,8 @@ impl Panics {
         Self { check, messages }
     }
 
-    /// Records the result of `catch_unwind` around the work of `who` on one object. Returns `None` if the work panicked.
+    /// Records whether the component `who` panicked while it processed the object `key`. `outcome` is the result of `catch_unwind`. Returns
+    /// the value of the work, or `None` if it panicked.
     pub fn record<T>(
         &self,
         who: &'static str,
@@ -48,7 +49,8 @@ impl Panics {
         None
     }
 
-    /// Reports a bug other than a panic for one object, until [`Self::forget`] is called or the work succeeds.
+    /// Reports an internal error, other than a panic, that occurred while `who` handled the object `key`. The health check shows it until
+    /// [`Self::forget`] is called or handling the object succeeds.
     pub(crate) fn fail(&self, who: &'static str, key: &ObjectKey, message: String) {
         tracing::error!("{message}");
         let mut messages = self.messages.lock();

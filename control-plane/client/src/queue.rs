@@ -27,7 +27,7 @@ struct State<T> {
     dirty: HashSet<T>,
     working: HashMap<T, Option<Working>>,
     delayed: BTreeMap<Timer, T>,
-    /// The one timer of each key in `delayed`.
+    /// The timer of each key in `delayed`. A key has only one timer at a time.
     timers: HashMap<T, Timer>,
     /// The time at which a key was last taken, or was added to the empty queue.
     moved: Instant,
@@ -103,7 +103,8 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.0.1.notify_one();
     }
 
-    /// Adds the key after `period`, once for all such calls until then.
+    /// Adds the key after `period`. Further calls for the same key during that period are merged into this one, so the key is added only
+    /// once.
     pub fn add_batched(&self, key: T, period: Duration) {
         if !self.0.0.lock().dirty.contains(&key) {
             self.add_after(key, period);
@@ -145,7 +146,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.len() == 0
     }
 
-    /// Returns how long keys have been waiting without any being taken.
+    /// Returns how long the queue has had ready keys without a worker taking any of them. It is zero if no key is ready.
     pub fn stalled_for(&self) -> Duration {
         let state = self.0.0.lock();
         if state.ready.is_empty() {

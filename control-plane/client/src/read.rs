@@ -7,7 +7,7 @@ use api_machinery::scan;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Upstream's zero time.
+/// The zero value of Go's `time.Time`, which upstream uses for an unset time.
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
 /// Deserializes an object without its `managedFields`.

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// The objects of one kind that changed after a revision.
 #[derive(Debug, Default)]
 pub struct ChangedObjects {
-    /// The value of [`ObjectReader::changes`] that these changes lead to.
+    /// The value of the counter [`ObjectReader::changes`] up to which this list of changes is complete.
     pub revision: u64,
     /// Whether the individual changes are no longer known, so that `objects` holds all existing objects, changed or not.
     pub is_full_list: bool,
@@ -42,7 +42,7 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// Lists objects from the cache. A `namespace` of `None` means all namespaces.
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
-    /// Like `list`, but may omit objects that do not contain `name` as a string, which saves parsing them.
+    /// Lists objects like `list`, but may omit those whose JSON does not contain the string `name`, which saves parsing them.
     fn list_naming(
         &self,
         group: &str,
@@ -53,7 +53,8 @@ pub trait ObjectReader: Send + Sync + 'static {
         self.list(group, plural, namespace)
     }
 
-    /// Whether a pod of a namespace that is bound to `node` passes `test`. `hint` is a text that such a pod is likely to hold.
+    /// Returns whether any pod in `namespace` that is bound to `node` passes `test`. `hint` is a string that a matching pod probably
+    /// contains, which an implementation may use to speed up the search.
     fn any_pod_on(
         &self,
         node: &str,
@@ -70,10 +71,11 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// it is unchanged.
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64>;
 
-    /// Returns the objects that changed since [`Self::changes`] was `revision`. Without a revision, the result is a full list.
+    /// Returns the objects of a resource that have changed since the counter from [`Self::changes`] had the value `revision`. If `revision`
+    /// is `None`, it returns all objects.
     fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects;
 
-    /// Waits until the cache holds every write acknowledged before this call, then reads.
+    /// Returns the object, after waiting until the cache holds every write that was acknowledged before this call.
     async fn get_latest(
         &self,
         group: &str,

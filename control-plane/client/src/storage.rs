@@ -69,7 +69,7 @@ pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or_default()
 }
 
-/// Whether a pod may use the claim's volume: the binder has finished with both.
+/// Returns whether the binding of the claim to its volume is complete, so that a pod may use the volume.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
 }

@@ -1,6 +1,6 @@
-//! config-files: the files that configure the API server: strict decoding, errors that name the field, and reloading.
+//! config-files: reads the files that configure the API server, with strict decoding, errors that name the field, and reloading.
 //!
-//! It knows no kind of configuration.
+//! It is generic, and does not depend on any particular kind of configuration.
 //!
 //! Upstream: `pkg/kubeapiserver/options`.
 
@@ -73,7 +73,7 @@ pub fn require(holds: bool, field: &str, reason: impl Display) -> Result<(), Con
         .ok_or_else(|| ConfigError::field(field, reason))
 }
 
-/// Converts the items of the list `field`. An error names its item.
+/// Converts each item of the list field `field` with `convert`. An error is reported with the path of the failed item, as `field[index]`.
 pub fn each<T, U>(
     field: &str,
     items: impl IntoIterator<Item = T>,
@@ -118,7 +118,7 @@ pub fn beside(file: &Path, named: &Path) -> PathBuf {
     file.parent().unwrap_or(file).join(named)
 }
 
-/// Parses YAML or JSON. As in Go, a field without a value counts as absent.
+/// Parses YAML or JSON. As in upstream, a field whose value is null counts as absent.
 pub fn parse(text: &str) -> Result<Value, ConfigError> {
     let mut document = single_document(text)?;
     drop_nulls(&mut document);
@@ -165,7 +165,7 @@ pub fn decode<T: DeserializeOwned>(document: Value) -> Result<T, ConfigError> {
         .map_err(|error| ConfigError::field(error.path(), error.inner()))
 }
 
-/// Decodes a document of this kind and of one of these versions. `T` has the other fields.
+/// Checks that a document has this `kind` and one of these API `versions`, and decodes its remaining fields into `T`.
 pub fn decode_kind<T: DeserializeOwned>(
     mut document: Value,
     kind: &str,

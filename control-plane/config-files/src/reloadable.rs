@@ -33,7 +33,7 @@ struct Shared<T> {
     source: Option<Source<T>>,
 }
 
-/// A file or a directory, and how it becomes a configuration.
+/// The path of a configuration file or directory, with the functions that read and parse it.
 struct Source<T> {
     path: PathBuf,
     read: fn(&Path) -> Result<Files, ConfigError>,
@@ -100,7 +100,8 @@ impl<T: 'static> Reloadable<T> {
         self.has_file().then(|| fingerprint(&texts.join("\n")))
     }
 
-    /// Returns the hash of the files that are in effect, as upstream's metrics show it for a directory. Without content it is empty.
+    /// Returns the hash of the loaded files, in the format that upstream's metrics use for a configuration directory. Returns an empty
+    /// string if no file has any content.
     pub fn hash(&self) -> String {
         let files = self.0.files.lock();
         let texts = files.iter().filter(|(_, text)| !text.is_empty());

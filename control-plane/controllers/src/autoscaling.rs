@@ -76,7 +76,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// The resync timers of the autoscalers. Each autoscaler is requeued once, a period later, however many events ask for it.
+/// The timers that requeue each autoscaler after the resync period. An autoscaler has at most one pending timer, however many events
+/// request a resync.
 struct ResyncTimers {
     queue: Queue,
     period: Duration,
@@ -102,7 +103,7 @@ struct Autoscaling {
     pods: Informer<Pod>,
     kinds: Kinds,
     past: Mutex<HashMap<ObjectKey, History>>,
-    /// The resourceVersion of each autoscaler that this controller's last write of the status replaced.
+    /// For each autoscaler, the resourceVersion that it had before this controller last wrote its status.
     superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
     /// The last seen pod selector of each autoscaler's target.
     selectors: Mutex<selectors::Selectors>,
@@ -327,7 +328,8 @@ impl Autoscaling {
         held.replicas
     }
 
-    /// Evaluates all metrics. Returns the proposed replicas, the metric that proposes the most, and the measured values.
+    /// Evaluates all metrics of an autoscaler. Returns the proposed number of replicas, the name of the metric that proposes the highest
+    /// number, and the measured values.
     async fn measure(
         &self,
         key: &ObjectKey,
@@ -395,8 +397,9 @@ impl Autoscaling {
         }
     }
 
-    /// Returns the pods that are scaled. Fails if the selector is unusable or another autoscaler also selects them, with the event's
-    /// reason, the condition's reason, the cause and the condition's message.
+    /// Returns the pods that match the `selector` of the autoscaler's target. It fails if the selector is empty or invalid, or if another
+    /// autoscaler also selects these pods. The error holds the Event's reason, the condition's reason, the cause and the condition's
+    /// message.
     fn pods_of(&self, key: &ObjectKey, selector: &str) -> Result<Vec<Arc<Pod>>, SelectorFailure> {
         if selector.is_empty() {
             let message = "the HPA target's scale is missing a selector";

@@ -22,7 +22,7 @@ fn is_token(secret: &Secret) -> bool {
     secret.namespace() == TOKEN_NAMESPACE && secret.type_.as_deref() == Some(TOKEN_TYPE)
 }
 
-/// One entry of a Secret; empty where there is none.
+/// Returns the value of `key` in the Secret's data as text, or an empty string if it is missing or not UTF-8.
 fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
     let value = secret.data.as_ref().and_then(|data| data.get(key));
     value

@@ -77,7 +77,7 @@ impl Context {
     }
 }
 
-/// Every change of a `K` puts the object's own key into the queue.
+/// Registers a handler that adds an object's key to `queue` whenever `informer` sees a change of that object.
 pub(crate) fn enqueue_on_change<K: Kind>(informer: &Informer<K>, queue: &Queue) {
     let queue = queue.clone();
     informer.on_change(move |change| queue.add(ObjectKey::of(change.object().as_ref())));

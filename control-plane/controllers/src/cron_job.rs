@@ -1,6 +1,7 @@
-//! CronJob: makes a Job at each time of a schedule.
+//! The CronJob controller, which creates a Job at each scheduled time.
 //!
-//! A job's name is made from its scheduled time, so that the same time never makes two. What is due is decided in `due`.
+//! A Job's name is derived from its scheduled time, so that no two Jobs are created for the same time. The module `due` decides which
+//! scheduled time is due.
 //!
 //! Upstream: `pkg/controller/cronjob`.
 
@@ -62,8 +63,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Returns when a changed schedule is next due, which is when the CronJob is first reconciled. Otherwise the edit would start a job for a
-/// time in the past.
+/// Returns the next scheduled time if `change` edits a CronJob's schedule or time zone, and `None` otherwise. The CronJob is not reconciled
+/// for the edit until that time, because it would otherwise start a Job for a time in the past.
 fn first_run_of_new_schedule(
     change: &Change<CronJob>,
     default_zone: &str,
@@ -399,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_schedule_waits_for_its_next_time() {
+    fn a_cron_job_with_a_changed_schedule_first_runs_at_the_next_scheduled_time() {
         let with = |schedule: &str| {
             let cron_job = json!({"spec": {"schedule": schedule, "jobTemplate": {}}});
             Arc::new(serde_json::from_value::<CronJob>(cron_job).expect("a cron job"))

@@ -1,7 +1,7 @@
-//! DaemonSet: one pod on every node that may run it.
+//! The DaemonSet controller, which runs one pod on every eligible node.
 //!
-//! The scheduler places the pods; each is bound to its node by an affinity for the node's name. Which pods to make and to
-//! remove is decided in `plan`, the replacement of old pods in `update`, whether a node takes part in `placement`.
+//! The scheduler places the pods, each of which has a node affinity for the name of its node. `plan` decides which pods to create and
+//! delete, `update` decides which old pods to replace, and `placement` decides whether a node is eligible.
 //!
 //! Upstream: `pkg/controller/daemon`.
 
@@ -87,8 +87,8 @@ struct DaemonSetController {
     revisions: Informer<ControllerRevision>,
     expectations: Arc<Expectations>,
     pod_control: PodControl,
-    /// The backoff after failed pods, keyed by the set's UID and generation and the node. A corrected set does not wait for earlier
-    /// failures.
+    /// The backoff for replacing failed pods, keyed by the DaemonSet's UID, its generation and the node name. Because the generation is
+    /// part of the key, an edited DaemonSet is not delayed by earlier failures.
     failed_pods: Backoff<(String, i64, String)>,
 }
 
@@ -192,7 +192,8 @@ impl DaemonSetController {
         claim_objects(&self.context.client, set, selector, candidates, None).await
     }
 
-    /// Groups the set's pods by the node that they are on or meant for, and gives every node its placement.
+    /// Groups the DaemonSet's pods by the node that they are on or are meant for. Every existing node gets an entry, which also says
+    /// whether a pod should run on it.
     fn by_node(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> BTreeMap<String, NodePods> {
         let mut by_node: BTreeMap<String, NodePods> = BTreeMap::new();
         for node in self.nodes.list() {

@@ -104,7 +104,7 @@ struct DeploymentController {
 /// A deployment and its replica sets while one reconciliation works on them.
 struct Rollout {
     deployment: Deployment,
-    /// The set of the current template, once there is one.
+    /// The ReplicaSet for the Deployment's current pod template, or `None` if it does not exist yet.
     new: Option<ReplicaSet>,
     old: Vec<ReplicaSet>,
 }
@@ -293,7 +293,7 @@ impl DeploymentController {
         Ok(())
     }
 
-    /// Keeps annotations and minReadySeconds of an existing new set, and the deployment's revision, up to date.
+    /// If the Deployment's new ReplicaSet already exists, updates its annotations and `minReadySeconds`, and the Deployment's revision.
     async fn sync_new(&self, rollout: &mut Rollout) -> Outcome {
         let Some(new) = &rollout.new else {
             return Ok(());

@@ -259,8 +259,8 @@ impl DisruptionController {
         )
     }
 
-    /// Returns the UID of the workload that determines the number of an owner's pods, and that number. Returns `None` if the owner was
-    /// deleted.
+    /// Returns the UID and the desired replica count of the workload that scales the pods of `owner`, such as the Deployment of a
+    /// ReplicaSet. Returns `None` if the owner was deleted.
     async fn scale(
         &self,
         namespace: &str,

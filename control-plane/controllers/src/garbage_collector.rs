@@ -34,7 +34,8 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// How long to wait for further dependents of a deleted owner to appear. Every resource has its own watch, so an owner's deletion may be
 /// seen before dependents that were created earlier.
 const DEPENDENTS_DELAY: Duration = Duration::from_millis(200);
-/// The number of tracked settling owners above which those whose delay has passed are dropped.
+/// The size at which the map of settling owners is pruned of entries whose delay has passed. An owner is settling during the short delay
+/// after its deletion in which its dependents may still appear in the watches.
 const SETTLING_LIMIT: usize = 1000;
 
 /// Starts the garbage collector. Its queue holds UIDs.
@@ -65,7 +66,7 @@ struct GarbageCollector {
     settling: Mutex<HashMap<String, Instant>>,
 }
 
-/// The effect of an owner reference on its dependent.
+/// The garbage collector's classification of one owner reference, which determines whether the dependent is kept or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hold {
     /// The owner exists, so the dependent is kept.
@@ -219,7 +220,8 @@ impl GarbageCollector {
             .record_about(regarding, EventType::Warning, reason, message);
     }
 
-    /// Returns whether dependents of the owner may still arrive from their watches. If so, the owner is requeued.
+    /// Returns whether the garbage collector must wait longer for the watches to deliver dependents of this owner. If so, it also requeues
+    /// the owner for the end of the wait.
     fn settles(&self, node: &Node) -> bool {
         let uid = &node.identity.uid;
         let mut settling = self.settling.lock();

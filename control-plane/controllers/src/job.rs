@@ -36,7 +36,7 @@ use pods::FailureRecord;
 
 /// The finalizer that keeps a pod until the job's status accounts for it.
 pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
-/// The only value of managedBy that means this controller.
+/// The value of a Job's `spec.managedBy` that selects this controller. Any other value names an external controller.
 const OWN_NAME: &str = "kubernetes.io/job-controller";
 /// The name of the index of pods that have the job tracking finalizer, by namespace and Job name.
 const TRACKED: &str = "tracked by job";
@@ -145,7 +145,7 @@ struct Sync {
     job: Job,
     pods: Vec<Arc<Pod>>,
     active: Vec<Arc<Pod>>,
-    /// Pods whose finalizer is gone already, whatever the informer shows.
+    /// The UIDs of the pods whose job tracking finalizer has already been removed, even if the informer still shows it.
     released: BTreeSet<String>,
     failures: FailureRecord,
     numbers: decision::PodCounts,
@@ -156,7 +156,8 @@ struct Sync {
 }
 
 impl Sync {
-    /// Whether the pod still has to be accounted for.
+    /// Returns whether the pod's outcome has yet to be counted: it still has the Job's tracking finalizer, and the controller has not
+    /// removed that finalizer.
     fn is_tracked(&self, pod: &Pod) -> bool {
         pod.has_finalizer(TRACKING) && !self.released.contains(pod.uid())
     }
@@ -297,7 +298,8 @@ impl JobController {
         Ok(sync)
     }
 
-    /// Decides whether the job has ended and brings the number of pods closer to what it asks for.
+    /// Decides whether the Job has ended, and creates or deletes pods to approach the number that the Job asks for. `satisfied` says
+    /// whether the informer has seen all of the controller's earlier creations and deletions of the Job's pods.
     async fn act(
         &self,
         key: &ObjectKey,

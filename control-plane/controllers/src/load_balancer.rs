@@ -1,8 +1,11 @@
-//! Assigns addresses to Services of type LoadBalancer: the nodes' own addresses, or one from a pool, which a node then announces.
+//! Assigns addresses to Services of type LoadBalancer: either the nodes' own addresses, or an address from a pool, which a node then
+//! announces.
 //!
-//! Services compete for ports and addresses, so all are reconciled together, under one key. The more Services there are, the longer
-//! changes are collected before that, so the work per second is bounded. A Service that another controller serves is left to that
-//! controller, and so are all other Services without a class, because two default controllers would overwrite each other.
+//! Services compete for ports and addresses, so all of them are reconciled together, under one queue key. The more Services there are, the
+//! longer changes are collected before a reconciliation, so the work per second is bounded.
+//!
+//! A Service that another controller serves is left to that controller. In that case all other Services without a load balancer class are
+//! left to it too, because two default controllers would overwrite each other.
 //!
 //! Upstream: `staging/src/k8s.io/cloud-provider/controllers/service`.
 
@@ -37,7 +40,8 @@ use status::{Desired, Owner};
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// The maximum number of times that a Service's addresses are written again after another party has removed them.
 const MAX_REWRITES: u32 = 2;
-/// How long changes are collected, for each Service that a reconciliation decides. It adds up to a second for 5,000 Services.
+/// How long changes are batched before a reconciliation, per Service that the last reconciliation handled. With 5,000 Services, the total
+/// is one second.
 const BATCH_PER_SERVICE: Duration = Duration::from_micros(200);
 /// The name of the index of Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
@@ -94,7 +98,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Returns the function that asks for a reconciliation. `count` is the number of Services that the last one has decided.
+/// Returns a function that queues a reconciliation of all Services. `count` is the number of Services in the last reconciliation: the
+/// higher it is, the longer such requests are batched.
 fn waker(queue: Queue, count: Arc<AtomicU32>) -> impl Fn() + Clone + Send + Sync + 'static {
     move || {
         let period = BATCH_PER_SERVICE * count.load(Ordering::Relaxed);
@@ -125,7 +130,8 @@ struct LoadBalancers {
     warned: Mutex<HashSet<(String, String)>>,
     /// The controller's own writes that the informer may not show yet, by UID. Without them an assigned address would seem free.
     written: Mutex<HashMap<String, Arc<Service>>>,
-    /// How many times each Service's removed addresses were written again, by UID.
+    /// The number of times that the controller has rewritten a Service's load balancer addresses after another party removed them, by
+    /// Service UID.
     rewrites: Mutex<HashMap<String, u32>>,
 }
 
@@ -216,8 +222,8 @@ impl LoadBalancers {
         decided
     }
 
-    /// Returns a Service without a class that another controller serves. Services left behind by a removed MetalLB do not count. They get
-    /// an Event and keep their addresses, because MetalLB may be installed again.
+    /// Returns a Service that has no `loadBalancerClass` and is served by another load balancer controller, if there is one. Services that
+    /// an uninstalled MetalLB left behind do not count: they get an Event and keep their addresses, because MetalLB may be installed again.
     fn served_by_another_default<'a>(
         &self,
         services: &'a [Arc<Service>],

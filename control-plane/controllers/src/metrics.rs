@@ -1,4 +1,4 @@
-//! The metrics of controllers that have only one metric. Other controllers define theirs beside their code.
+//! The metrics of the controllers that have only one metric each. The other controllers define their metrics in their own modules.
 
 use component_metrics::Component::ControllerManager;
 use component_metrics::{CounterVec, HistogramVec, exponential_buckets};

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use crate::table::ROWS;
 
-/// Controllers that run beside those of the table, in the API server's part of a leader.
+/// The names of the controllers that are not in the table of controllers, because they run in the leader's API server instead.
 const OUTSIDE_TABLE: [&str; 2] = [
     "clusterrole-aggregation-controller",
     "resourcequota-controller",
@@ -128,7 +128,7 @@ pub enum InvalidControllerList {
     Absent { name: String },
 }
 
-/// The names of all controllers that there are, in order.
+/// Returns the names of the controllers that Xebec has, in the order of `NAMES`.
 fn present() -> Vec<&'static str> {
     let all = NAMES.iter().map(|(name, _)| *name);
     all.filter(|name| is_present(name)).collect()

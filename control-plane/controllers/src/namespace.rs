@@ -76,9 +76,9 @@ struct NamespaceController {
 /// The content that remained, and the failures that occurred, in one pass over a namespace.
 #[derive(Debug, Default)]
 struct RemainingContent {
-    /// Objects left, by resource.
+    /// The number of objects that remain in the namespace, by resource.
     remaining: BTreeMap<String, usize>,
-    /// Objects left that wait for a finalizer, by finalizer.
+    /// For each finalizer, the number of remaining objects in the namespace that have it.
     finalizers: BTreeMap<String, usize>,
     discovery_failures: Vec<String>,
     deletion_failures: Vec<String>,
@@ -136,7 +136,7 @@ impl Controller for NamespaceController {
     }
 }
 
-/// Whether the namespace still waits for this controller.
+/// Returns whether the namespace's `spec.finalizers` still contains this controller's finalizer.
 fn is_held(namespace: &Namespace) -> bool {
     namespace
         .spec
@@ -262,7 +262,7 @@ impl NamespaceController {
     }
 }
 
-/// A resource's objects in a namespace, a page at a time.
+/// A paginated list of one resource's objects in a namespace, which is fetched one page at a time.
 struct Pages<'a> {
     client: &'a Client,
     collection: String,

@@ -43,13 +43,13 @@ struct NodeIpam {
     blocks: Arc<Mutex<Blocks>>,
 }
 
-/// The blocks that nodes have or have just been given.
+/// The pod CIDR blocks that are allocated to nodes, including those that were only just assigned.
 #[derive(Default)]
 struct Blocks {
     of_node: HashMap<String, Vec<String>>,
     /// The first and last address of each allocated block, with its node.
     taken: BTreeSet<((u128, u128), String)>,
-    /// For each of the cluster's ranges, by its number: where the next search begins.
+    /// The address at which the next search for a free pod CIDR begins, by the index of the cluster CIDR.
     next: HashMap<usize, u128>,
 }
 
@@ -78,8 +78,8 @@ impl Blocks {
         }
     }
 
-    /// Returns the next free block in the cluster range with this number. A freed block is reused last, because the pods of a deleted Node
-    /// may still run, and other nodes may still have its routes.
+    /// Returns the next free pod CIDR of length `prefix` in `cluster`, which is the cluster CIDR with the index `range`. A freed block is
+    /// reused last, because the pods of a deleted Node may still run, and other nodes may still have its routes.
     fn find(&mut self, range: usize, cluster: AddressBlock, prefix: u8) -> Option<String> {
         let start = cluster.span().0;
         let next = self.next.get(&range).copied().unwrap_or(start);
@@ -169,8 +169,8 @@ impl NodeIpam {
         recorder.record_for(node, EventType::Normal, reason, message);
     }
 
-    /// Returns the cluster ranges, with their numbers, for whose address family `blocks` has no block. A node with blocks of a foreign
-    /// family lacks nothing, because something else manages it.
+    /// Returns the cluster CIDRs, each with its index, from which a node still needs a podCIDR. `blocks` are the node's current podCIDRs. A
+    /// node that has podCIDRs only in an IP family that the cluster does not use needs none, because something else manages it.
     fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
         let all = &self.context.options.cluster_cidrs;
         let has = |range: &AddressBlock| {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_freed_block_is_reused_last() {
+    fn freed_pod_cidr_is_reused_only_after_all_other_blocks_were_allocated() {
         let (mut blocks, range) = (Blocks::default(), "10.0.0.0/22".parse().expect("a block"));
         let mut given = Vec::new();
         for node in ["a", "b", "c", "d", "e", "f"] {

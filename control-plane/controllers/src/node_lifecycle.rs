@@ -35,7 +35,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 pub(crate) const BY_NODE: &str = "by node";
 /// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.
 const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
-/// Labels of a Node, and the deprecated ones that are kept equal to them.
+/// Pairs of a stable Node label and the deprecated beta label that is kept equal to it.
 const BETA_LABELS: [(&str, &str); 2] = [
     ("kubernetes.io/os", "beta.kubernetes.io/os"),
     ("kubernetes.io/arch", "beta.kubernetes.io/arch"),
@@ -175,7 +175,8 @@ impl Controller for NodeLifecycle {
     }
 }
 
-/// The deprecated labels that the node lacks, or has with another value.
+/// Returns the deprecated beta labels that are missing on the node or differ from their stable counterparts, each with the value that it
+/// should have.
 fn missing_labels(node: &Node) -> BTreeMap<&'static str, &String> {
     let label = |key: &str| node.labels().get(key);
     (BETA_LABELS.into_iter())
@@ -184,7 +185,7 @@ fn missing_labels(node: &Node) -> BTreeMap<&'static str, &String> {
         .collect()
 }
 
-/// Returns the eviction counter of the node's zone, which is exported from this call on.
+/// Returns the eviction counter for the node's zone. The first call for a zone creates its series, which is exported from then on.
 fn evictions(node: &Node) -> &'static component_metrics::Counter {
     crate::metrics::NODE_EVICTIONS.with([taints::zone(node).trim_matches(':')])
 }

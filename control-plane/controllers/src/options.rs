@@ -127,11 +127,11 @@ pub struct NodeLifecycleOptions {
     pub monitor_grace_period: Duration,
     /// How long a new node may take until its first heartbeat.
     pub startup_grace_period: Duration,
-    /// The number of nodes per second and zone whose pods are evicted.
+    /// The rate at which nodes have their pods evicted, in nodes per second for each zone.
     pub eviction_rate: f64,
     /// The eviction rate, in nodes per second, in a large zone that is partly down.
     pub secondary_eviction_rate: f64,
-    /// The share of a zone's nodes that must be down, and at least three, for the zone to count as partly down.
+    /// The fraction of a zone's nodes that must be down for the zone to count as partly down. At least three nodes must be down as well.
     pub unhealthy_zone_threshold: f64,
     /// The number of nodes above which a zone is large. A smaller zone evicts nothing while it is partly down.
     pub large_cluster_size_threshold: usize,
@@ -158,7 +158,8 @@ impl Default for NodeLifecycleOptions {
 pub struct Options {
     /// The controllers that are enabled.
     pub controllers: ControllerList,
-    /// Whether this is a test cluster, whose node has its master's address and gets a serving certificate for it.
+    /// Whether this is a test cluster. In a test cluster the node has the same address as its master, and may get a serving certificate for
+    /// that address.
     pub is_test_cluster: bool,
     /// The DNS domain of Services.
     pub cluster_domain: String,
@@ -166,14 +167,16 @@ pub struct Options {
     pub cron_time_zone: String,
     /// The ranges from which pod addresses are allocated, one block per node and address family.
     pub cluster_cidrs: Vec<AddressBlock>,
-    /// The prefix length of a node's IPv4 block. The next field is that for IPv6.
+    /// The prefix length of each node's IPv4 pod CIDR.
     pub node_cidr_mask_ipv4: u8,
     pub node_cidr_mask_ipv6: u8,
-    /// Whether Services of type LoadBalancer get addresses. If not, those that have got some lose them.
+    /// Whether the built-in load balancer assigns addresses to Services of type LoadBalancer. If it is off, the addresses that it has
+    /// already assigned are removed.
     pub service_lb: bool,
     /// The address pool for LoadBalancer Services. If it is empty, they get the nodes' addresses.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<IpAddr>>,
-    /// The ports on which nodes and masters must stay reachable, by protocol. No Service gets them at the nodes' addresses.
+    /// The ports on which nodes and masters must stay reachable, each as protocol and port number. No Service is given these ports at the
+    /// nodes' addresses.
     pub reserved_ports: Vec<(&'static str, u16)>,
     /// The CA that pods use to verify the API server, published as `kube-root-ca.crt`.
     pub root_ca_pem: String,

@@ -28,7 +28,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// The annotation on nodes whose agents terminate their pods when they reach no master (`--self-fence`).
 const SELF_FENCE: &str = "xebec.io/self-fence";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// The minimum time after its last contact with a master before a self-fencing agent terminates a pod.
+/// The minimum time that a self-fencing agent waits after its last contact with a master before it terminates a pod.
 const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
 /// How long a node may be missing before its pods are deleted, because it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
@@ -165,7 +165,8 @@ impl Controller for PodGc {
 }
 
 impl PodGc {
-    /// Deletes the pod once its self-fencing node, which cannot report that, must have terminated it.
+    /// Deletes a pod on an unreachable self-fencing node, once that node must have terminated the pod. The node cannot report the
+    /// termination itself.
     async fn fenced(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Outcome {
         let now = self.context.now();
         match fenced_at(pod, node) {
@@ -256,7 +257,8 @@ impl PodGc {
     }
 }
 
-/// Finished pods beyond the threshold (zero keeps all), evicted ones first, then the oldest.
+/// Returns the finished pods to delete so that at most `threshold` remain. Evicted pods are chosen first, and then the oldest. With a
+/// threshold of zero, all pods are kept.
 fn surplus(mut finished: Vec<Arc<PodSummary>>, threshold: usize) -> Vec<Arc<PodSummary>> {
     if threshold == 0 || finished.len() <= threshold {
         return Vec::new();

@@ -23,7 +23,8 @@ use crate::error::Outcome;
 use crate::resources::kinds;
 use check::{CheckedType, warnings};
 
-/// The number of types in one rule at which the search for further types of a policy ends.
+/// The limit on the types against which a policy is type-checked. Once one rule has matched this many types, no further types are searched
+/// for.
 const TYPES_LIMIT: usize = 10;
 
 /// The group, version and kind of a type.
@@ -148,7 +149,8 @@ fn types_to_check(rules: &[NamedRuleWithOperations], served: &ServedKinds) -> BT
     found
 }
 
-/// Expands a rule into its groups and versions, each with the resources that it names there, all sorted. Wildcards name nothing.
+/// Expands a rule into tuples of an API group, a version and the resources that the rule names, all sorted. Wildcards are not expanded, and
+/// yield no entries.
 fn plain(rule: &NamedRuleWithOperations) -> Vec<(String, String, Vec<String>)> {
     let texts = |texts: &Option<Vec<String>>| {
         let mut texts = texts.clone().unwrap_or_default();
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_on_types_applies_to_a_single_rule() {
+    fn the_limit_on_type_checked_kinds_applies_only_once_a_single_rule_reaches_it() {
         let rule = |resources: Vec<char>| json!({"apiGroups": ["g"], "apiVersions": ["v1"], "resources": resources});
         let separate = ('a'..='l').map(|resource| rule(vec![resource]));
         assert_eq!(checked_kinds(separate.collect()), "ABCDEFGHIJKL");

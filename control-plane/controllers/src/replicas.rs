@@ -110,7 +110,8 @@ impl<K: Replicated> ReplicaController<K> {
         failure.map_or(Ok(()), |status| Err(status.into()))
     }
 
-    /// The owner's active pods after adoption and release, and how many of its pods are terminating.
+    /// Adopts the orphaned pods that match the selector, and releases the owned pods that no longer match. Returns the owner's active pods
+    /// after that, and the number of its terminating pods.
     async fn claim_pods(
         &self,
         owner: &K,

@@ -1,5 +1,5 @@
-//! Which resources the API serves, read from its own discovery, and their objects' metadata: for controllers that handle every
-//! kind alike. Any of these responses may come from an aggregated API.
+//! Discovers which resources the API serves, and reads the metadata of their objects. It is for controllers that handle all kinds in the
+//! same way. Any of the responses that it reads may come from an aggregated API server.
 
 use api_client::{Client, Verb, escape};
 use api_machinery::{ListResponse, Status, decode_response, scan};
@@ -36,7 +36,7 @@ impl Metadata {
     }
 }
 
-/// The objects on one page of a list.
+/// Fetches one page of the list at `path`, and returns the metadata of its objects.
 pub(crate) async fn list(client: &Client, path: String) -> Result<Vec<Metadata>, Status> {
     Ok(page(client, path).await?.0)
 }
@@ -86,7 +86,7 @@ impl ApiResource {
         self.verbs.iter().any(|v| v == verb)
     }
 
-    /// The path of the collection, or of one object in it.
+    /// Returns the API path of the object `name`, or of the collection if `name` is empty.
     pub(crate) fn path(&self, namespace: Option<&str>, name: &str) -> String {
         let root = if self.group.is_empty() {
             "/api"
@@ -174,7 +174,8 @@ struct Resource {
     verbs: Vec<String>,
 }
 
-/// Every resource (no subresources) once, in the preferred version of its group, or the first one that serves it.
+/// Discovers all API resources, without subresources. Each resource is listed once: in the preferred version of its group, or else in the
+/// first version that serves it.
 pub(crate) async fn discover(client: &Client) -> Result<Discovered, Status> {
     let core: Versions = read(client, "/api".into()).await?;
     let groups: Groups = read(client, "/apis".into()).await?;

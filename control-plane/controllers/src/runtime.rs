@@ -1,7 +1,8 @@
-//! Starts every row of the table and stops them all: the one place where controllers meet queues and tasks.
+//! Starts and stops all controllers in the controller table. This is the only module that connects controllers to their work queues and
+//! tasks.
 //!
-//! It knows no controller's rules. After a panic in one reconciliation the key is tried again; a controller or a task of its
-//! that ends is restarted. Both happen with backoff, and fail the health check `controllers` meanwhile.
+//! It contains no logic of any particular controller. If a reconciliation panics, its key is retried. If a controller or one of its tasks
+//! ends, it is restarted. Both happen with backoff, and the health check `controllers` fails in the meantime.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -23,14 +24,15 @@ use crate::table::{ROWS, Row};
 
 const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report the bug with the log";
 
-/// The time after which a controller counts as stalled if keys are waiting and it takes none. It is twice the timeout of a request.
+/// The time after which a controller counts as stalled if its work queue has keys but no worker takes one. It is twice the timeout of a
+/// request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
-/// Meant to be called again for each term of leadership, with informers of that term: `fence` goes with every write, so
-/// that the store refuses what is still under way when the term has ended.
+/// Call it once for each leadership term, with new informers for that term. `fence` is sent with every write, so that the store rejects
+/// writes that are still in flight when the term has ended.
 pub async fn run_all(
     backend: Arc<dyn Backend>,
     informers: Informers,
@@ -91,7 +93,7 @@ async fn run(
     tracing::info!("controllers stopped");
 }
 
-/// Shows the problems of all controllers and informers in one check.
+/// Keeps reporting the problems of all controllers and informers in the single health check `check`. Never returns.
 async fn report(check: &Check, controllers: &Health, informers: &Health) {
     loop {
         let (own, shared) = (controllers.problems(), informers.problems());
@@ -141,7 +143,7 @@ async fn run_controller(
     ended.flatten().unwrap_or(Ok(()))
 }
 
-/// Fails the check while the workers take no key. Never returns.
+/// Fails the health check `check` while the queue is stalled, that is, while it has keys and no worker takes one. Never returns.
 async fn report_stalls(queue: &Queue, check: Check) {
     let is_stalled = || queue.stalled_for() >= STALL_TIMEOUT;
     loop {

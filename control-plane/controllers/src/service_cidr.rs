@@ -153,7 +153,7 @@ impl ServiceCidrs {
     }
 }
 
-/// The address, if it was given to a Service.
+/// Returns the IP address that an IPAddress object names, if it was allocated to a Service.
 fn allocated(address: &IPAddress) -> Option<IpAddr> {
     let by = address.labels().get("ipaddress.kubernetes.io/managed-by");
     by.filter(|by| *by == "ipallocator.k8s.io")?;

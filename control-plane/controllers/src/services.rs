@@ -29,7 +29,7 @@ pub(crate) use endpoints::start as start_endpoints;
 pub(crate) use mirroring::start as start_mirroring;
 pub(crate) use slices::start as start_slices;
 
-/// Label on slices and endpoints of services without an address of their own.
+/// The label on the EndpointSlices and Endpoints of headless Services, which have no cluster IP.
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
@@ -64,13 +64,14 @@ fn belongs(pod: &PodSummary, include_terminating: bool) -> bool {
     !pod.is_terminal && !pod.addresses.is_empty() && (include_terminating || !pod.is_deleting)
 }
 
-/// The host name that a pod has in DNS under this service.
+/// Returns the pod's DNS host name under this Service: its `spec.hostname`, if its `spec.subdomain` is the Service's name.
 fn hostname(pod: &PodSummary, service: &Service) -> Option<String> {
     let (name, subdomain) = pod.dns_name.as_deref()?;
     (subdomain == service.name() && !name.is_empty()).then(|| name.clone())
 }
 
-/// The number of the pod's port that a service port leads to; none if the pod has no port of that name.
+/// Resolves the `targetPort` of a Service port to a port number on the pod. Returns `None` if it is a name and the pod has no port of that
+/// name.
 fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
@@ -85,14 +86,15 @@ fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
     (*found.name == **name && *found.protocol == *protocol).then_some(found.number)
 }
 
-/// Returns the maximum number of pods for a Service. It depends on the number of ports, because each pod gets its own list of them while
-/// the endpoints are computed.
+/// Returns the maximum number of pods for a Service. It is lower for a Service with more ports, because each pod gets its own list of ports
+/// while the endpoints are computed.
 fn pods_limit(service: &Service) -> usize {
     const PORTS_OF_ALL_PODS: usize = 500_000;
     PORTS_OF_ALL_PODS / ports(service).len().max(1)
 }
 
-/// The service's pods up to its limit, in order of their names.
+/// Returns the pods that the Service's selector matches, sorted by name. The list is cut off at the maximum number of pods for that
+/// Service.
 fn selected_pods(
     pods: &Summaries<PodSummary>,
     service: &Service,

@@ -1,7 +1,7 @@
-//! The StatefulSet controller: pods with stable names, volumes and order.
+//! The StatefulSet controller, which gives pods stable names and volumes, and manages them in order.
 //!
-//! `plan` decides the next steps, and `identity` builds the pod and the claims of an ordinal. Names are fixed, so a repeated step finds its
-//! own result, and no expectations are needed.
+//! `plan` decides the next steps, and `identity` builds the pod and the claims of an ordinal. Because the names are fixed, a repeated step
+//! finds the object that it has already created, and no expectations are needed.
 //!
 //! Upstream: `pkg/controller/statefulset`.
 
@@ -84,7 +84,7 @@ struct StatefulSetController {
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
     revisions: Informer<ControllerRevision>,
-    /// The resourceVersion of each set that this controller's last write of the status replaced.
+    /// For each StatefulSet, the resourceVersion that it had before this controller's last write of its status.
     superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
 }
 
@@ -141,7 +141,8 @@ impl Controller for StatefulSetController {
 }
 
 impl StatefulSetController {
-    /// The revision that is being rolled out, and the one that pods had before.
+    /// Returns the StatefulSet's update revision, which is being rolled out, and its current revision, which the pods had before the
+    /// rollout.
     async fn revisions(
         &self,
         set: &StatefulSet,

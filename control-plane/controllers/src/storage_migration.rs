@@ -28,10 +28,11 @@ use crate::resources::{self, ApiResource, Metadata};
 use crate::support::{Meta, is_namespace_terminating};
 
 const FIELD_MANAGER: &str = "storage-version-migrator-controller";
-/// How long after a migration's creation its resource may be missing from discovery, because its CRD may be just as new.
+/// How long a new storage version migration waits for its resource to appear in discovery. The resource's CRD may have been created at the
+/// same time as the migration.
 const DISCOVERY_WAIT: SignedDuration = SignedDuration::from_mins(1);
 const PAGE_SIZE: usize = 500;
-/// The objects that are written in one reconciliation. Between two of them, the deletion of the migration is noticed.
+/// The number of objects that are written in one reconciliation. A deletion of the migration is noticed between two reconciliations.
 const BATCH_SIZE: usize = 100;
 const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
@@ -232,7 +233,8 @@ async fn latest_version(client: &Client, path: &str) -> Result<String, Status> {
         .resource_version)
 }
 
-/// Applies an empty configuration to the next objects. An object that has been written or deleted since the list needs nothing more.
+/// Migrates the next batch of objects by sending an empty server-side apply for each, which makes the API server store it again. An object
+/// that was written or deleted since it was listed needs no migration.
 async fn migrate_batch(client: &Client, work: &mut Work) -> Result<(), Status> {
     let resource = &work.resource;
     for _ in 0..BATCH_SIZE {

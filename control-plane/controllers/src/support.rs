@@ -1,6 +1,6 @@
-//! What several controllers share: object metadata, selectors, adoption, expectations, pods, hashes, histories.
+//! Helpers that several controllers share: object metadata, selectors, adoption, expectations, pods, hashes and revision histories.
 //!
-//! Everything here is either pure or a thin call to the API; no rule of a single controller belongs here.
+//! Everything here either does no I/O or is a thin wrapper of an API call. Rules that are specific to one controller do not belong here.
 //!
 //! Upstream: `pkg/controller/controller_utils.go`.
 
@@ -42,7 +42,8 @@ pub(crate) use routing::{
 };
 pub(crate) use scaled::scaled_value;
 
-/// Returns whether the cluster's version has a change that Kubernetes made in `version` without a feature gate.
+/// Returns whether the cluster's Kubernetes version is `version` or later. It selects behaviour that upstream changed in `version` without
+/// a feature gate.
 pub(crate) fn since(version: features::KubernetesVersion) -> bool {
     features::current().version() >= version
 }

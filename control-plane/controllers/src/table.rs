@@ -10,7 +10,7 @@ use crate::context::{Context, Controller, Queue};
 
 /// One controller's row in the table of controllers.
 pub(crate) struct Row {
-    /// The controller's name in Kubernetes, as in `--controllers`. Two rows may be two parts of one controller.
+    /// The controller's name in Kubernetes, as in `--controllers`. Two rows have the same name if they are two parts of one controller.
     pub(crate) name: &'static str,
     /// The service account in `kube-system` as which the controller acts, or a user name if it contains a colon.
     pub(crate) identity: &'static str,

@@ -25,7 +25,8 @@ use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, condition, node_name, taints};
 
-/// The handover period after a leader starts. A timer that starts within it continues a timer of the previous leader.
+/// The handover period after a new leader starts. During it, a toleration is counted from the time when its taint was added, so that the
+/// previous leader's eviction timers continue.
 const HANDOVER: SignedDuration = SignedDuration::from_secs(30);
 
 /// The UID and eviction deadline of each pod, by key.
@@ -84,8 +85,9 @@ fn is_evicted(pod: &Pod) -> bool {
     pod.is_deleting() && condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True")
 }
 
-/// Postpones a deadline that passed well before this leader started, and thus during an outage, so that the nodes get five minutes to come
-/// back. A shorter toleration only starts again, as it does upstream.
+/// Returns the eviction deadline `at`, postponed if it passed well before this leader `started`, and thus during an outage. The nodes then
+/// get five minutes from the leader's start to come back. If the pod's `toleration` is shorter, it is counted again from the leader's start
+/// instead, as upstream does.
 fn after_outage(at: Timestamp, started: Timestamp, toleration: SignedDuration) -> Timestamp {
     if at < started - HANDOVER {
         started + toleration.min(SignedDuration::from_mins(5))
@@ -174,7 +176,7 @@ pub(crate) async fn delete_disrupted(
     }
 }
 
-/// A patch of the pod's status that says why it is about to be deleted.
+/// Returns a status patch that sets the pod's `DisruptionTarget` condition, which says why the pod is about to be deleted.
 pub(crate) fn disruption_target(
     pod: &Pod,
     (reason, message): (&str, &str),
@@ -239,7 +241,9 @@ mod tests {
         Timestamp::from_second(second).expect("a time")
     }
 
-    /// Returns a pod's eviction deadline for `taints` with their ages and `tolerations` with their seconds. Times are in seconds from now.
+    /// Returns a test pod's eviction deadline, in seconds from now. `taints` has the key and age in seconds of each `NoExecute` taint, and
+    /// `tolerations` has the key and `tolerationSeconds` of each toleration. `known` is a deadline computed earlier and `started` is the
+    /// start time of the leader, both in seconds from now.
     fn check(
         taints: &[(&str, Option<i64>)],
         tolerations: &[(&str, Option<i64>)],
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_leader_counts_tolerations_from_the_taints_time_added() {
+    fn toleration_counts_from_when_the_taint_was_added_only_just_after_a_leader_starts() {
         let check = |age, started| check(&[("a", Some(age))], &[("a", Some(300))], None, started);
         assert_eq!(check(60, -1), Some(240));
         assert_eq!(check(5000, -1), Some(200), "from when the pod came");

@@ -75,7 +75,8 @@ impl Controller for Ttl {
 }
 
 impl Ttl {
-    /// Returns the TTL step for the current number of nodes. When the step changes, all nodes are queued.
+    /// Returns the index of the entry in `STEPS` that gives the TTL for the current number of nodes. If the index has changed, it queues
+    /// all nodes for an update.
     fn step(&self) -> usize {
         let mut held = self.step.lock();
         let step = next(*held, self.nodes.count());
@@ -104,7 +105,7 @@ mod tests {
     use super::next;
 
     #[test]
-    fn a_ttl_step_is_kept_while_the_node_count_is_in_its_range() {
+    fn the_ttl_changes_only_when_the_node_count_leaves_the_range_of_the_current_ttl() {
         for (from, nodes, expect) in [
             (0, 100, 0),
             (0, 101, 1),

@@ -78,7 +78,8 @@ impl Controller for TtlAfterFinished {
     }
 }
 
-/// When the job is to be deleted; none if it has not ended or may stay.
+/// Returns the time at which the job is to be deleted. Returns `None` if it has not finished, has no `ttlSecondsAfterFinished`, or is
+/// already being deleted.
 fn expiry(job: &Job) -> Option<Timestamp> {
     if job.is_deleting() {
         return None;

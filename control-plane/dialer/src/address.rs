@@ -23,7 +23,7 @@ impl AllowedAddress {
         address.map(Self).ok_or_else(not_allowed)
     }
 
-    /// Whether proxies may reach an address.
+    /// Returns whether the API server's proxies may connect to `address`. It must be a unicast address other than loopback.
     pub fn is_for_proxy(address: IpAddr) -> bool {
         let address = address.to_canonical();
         !address.is_loopback() && is_unicast(address)
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxies_reach_other_machines_only() {
+    fn proxy_targets_must_not_be_loopback_link_local_unspecified_or_multicast_addresses() {
         for address in [
             "10.42.0.7",
             "192.168.1.1",

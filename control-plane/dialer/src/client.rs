@@ -31,7 +31,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of idle connections that are kept to one server.
 const IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The most headers in a response. Go limits only their size.
+/// The maximum number of headers in a response. Go's HTTP client limits only their total size.
 pub const MAX_HEADERS: usize = 1000;
 /// The interval at which a silent HTTP/2 connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -238,7 +238,7 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// A connection that tells the client whether HTTP/2 was agreed.
+/// A TLS connection that tells the HTTP client whether HTTP/2 was negotiated.
 pub struct TlsConnection(TokioIo<TlsStream<Stream>>);
 
 impl Connection for TlsConnection {

@@ -1,4 +1,5 @@
-//! The errors of opening a connection. Failures of direct connections have Go's messages, because users see them in API responses.
+//! The errors of opening a connection. Failures of direct connections have the same messages as in upstream (Go's `net` package), because
+//! users see them in API responses.
 
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;

@@ -9,7 +9,8 @@ use api_machinery::ObjectExt;
 
 use crate::Dialer;
 
-/// A switch that, while in effect, restricts connections to loopback and to the cluster's own nodes.
+/// A callback that says whether network isolation is in effect. While it is, the dialer connects only to loopback and to the cluster's own
+/// nodes.
 #[derive(Clone)]
 pub struct Isolation(Arc<dyn Fn() -> bool + Send + Sync>);
 
@@ -42,7 +43,8 @@ impl Dialer {
         self.admit(|| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
     }
 
-    /// Fails under isolation unless the Node has addresses. In a restored copy, the Nodes of the original cluster have none.
+    /// Checks that a connection to the Node `name` is allowed. If this cluster is an isolated copy that was restored from another one, it
+    /// fails unless the Node has addresses. In such a copy, the Nodes of the original cluster have none.
     pub(crate) fn admit_node(&self, name: &str) -> Result<(), Isolated> {
         self.admit(|| {
             let node = self.reader.get("", "nodes", "", name);

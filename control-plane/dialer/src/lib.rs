@@ -126,10 +126,11 @@ impl Dialer {
         self.tunnels.add(node, sender);
     }
 
-    /// Opens a connection.
+    /// Opens a connection to `target`.
     ///
     /// # Errors
-    /// When the connection is refused, or no route succeeds within ten seconds.
+    ///
+    /// Fails if the connection is refused, or if no route succeeds within ten seconds.
     pub async fn connect(&self, target: &Target) -> Result<Stream, DialError> {
         let address = target.address();
         let dialed = timeout(CONNECT_TIMEOUT, self.dial(target)).await;

@@ -1,5 +1,5 @@
-//! The proxy variables, as Go's `http.ProxyFromEnvironment` reads them: the one rule for webhooks, OIDC issuers and object
-//! storage. Services are never reached through a proxy.
+//! Reads the proxy environment variables as Go's `http.ProxyFromEnvironment` does. The same rules apply to webhooks, OIDC issuers and
+//! object storage. Services are never reached through a proxy.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,8 @@ impl ProxySettings {
         }
     }
 
-    /// Lets `ALL_PROXY` stand in for a variable that is not set. Go ignores it, but logins and S3 have followed it since version 0.3.
+    /// Uses `ALL_PROXY` in place of `HTTP_PROXY` or `HTTPS_PROXY` if that variable is not set. Go's HTTP client ignores `ALL_PROXY`, but
+    /// Xebec's requests for logins and to S3 have honored it since version 0.3.
     pub fn or_all_proxy(mut self) -> Self {
         for proxy in [&mut self.http_proxy, &mut self.https_proxy] {
             if proxy.is_empty() {
@@ -49,7 +50,8 @@ impl ProxySettings {
         matcher.intercept(&url.parse().ok()?)
     }
 
-    /// The value of the variable that applies to a URL. None where the connection is direct.
+    /// Returns the proxy to use for `url`, which is the value of `HTTPS_PROXY` or `HTTP_PROXY`. Returns `None` if the connection is to be
+    /// made directly.
     pub fn proxy_url(&self, url: &str) -> Option<&str> {
         let url: Uri = url.to_ascii_lowercase().parse().ok()?;
         let (proxy, port) = match url.scheme_str()? {
@@ -88,8 +90,8 @@ fn first(names: [&str; 2]) -> String {
     values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Strips the parts of a `NO_PROXY` entry that only Go understands: a port, and a star before a domain. Returns `None` if the entry is for
-/// another port.
+/// Returns the host of a `NO_PROXY` entry without a port and without a `*` before a domain, two forms that only Go programs understand.
+/// Returns `None` if the entry names a port other than `port`.
 fn for_port(entry: &str, port: u16) -> Option<&str> {
     let host = match entry.rsplit_once(':') {
         Some((host, only)) if !host.contains(':') || host.ends_with(']') => {
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_proxy_is_read_as_go_reads_it() {
+    fn no_proxy_exempts_the_same_hosts_as_in_the_go_http_client() {
         for (no_proxy, host, is_proxied) in [
             ("", "hook.example", true),
             ("", "localhost", false),

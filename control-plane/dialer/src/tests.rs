@@ -76,7 +76,7 @@ async fn master_in_the_pod_network_connects_directly() {
 }
 
 #[tokio::test]
-async fn an_address_that_the_node_forbids_is_dialed_directly() {
+async fn an_address_that_the_nodes_tunnel_rejects_as_forbidden_is_dialed_directly() {
     let dialer = dialer();
     let address = server("local").await;
     dialer.add_tunnel("a", fake_servers::tunnel(StatusCode::FORBIDDEN, None).await);
@@ -174,7 +174,7 @@ fn services_resolve_to_ready_endpoints() {
 }
 
 #[tokio::test]
-async fn an_external_name_leads_to_loopback_only_if_that_is_allowed() {
+async fn external_name_service_may_resolve_to_loopback_only_if_the_dialer_allows_it() {
     let objects = Objects::default();
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": spec});

@@ -23,8 +23,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The HTTP/2 flow-control window of one stream: the bytes that a node may send ahead on it.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// The HTTP/2 flow-control window of a whole tunnel. It equals the windows of all streams that an agent carries, so that unread streams do
-/// not block the others.
+/// The HTTP/2 flow-control window of a whole tunnel. It equals the sum of the windows of all streams that an agent can carry, so that
+/// streams that are not being read do not block the others.
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
 /// The size of the send buffer of one stream.
 const SEND_BUFFER_BYTES: usize = 128 << 10;

@@ -102,7 +102,8 @@ impl Tunnels {
         self.changes.send_replace(());
     }
 
-    /// Records that a direct connection to the node failed; as long as this tunnel lasts, nothing else is tried.
+    /// Records that a direct connection to `node` failed. As long as the node's newest tunnel stays open, connections to the node use only
+    /// that tunnel.
     pub fn mark_only_route(&self, node: &str) {
         if let Some(tunnel) = self.newest(node) {
             tunnel.is_only_route.store(true, Ordering::Relaxed);

@@ -113,7 +113,7 @@ pub(crate) fn is_mandatory(object: &Value) -> bool {
 pub enum Change {
     Create(Value),
     Update(Value),
-    /// Deletes an object that was a default in another version.
+    /// Deletes a flow control object that was a default in another version of Kubernetes, but is not one in this version.
     Delete(Value),
 }
 

@@ -9,7 +9,7 @@ pub const BORROWING_PERIOD: Duration = Duration::from_secs(10);
 /// The fraction of the smoothed seat demand that carries over into the next period. It gives a half-life of five minutes.
 const SMOOTHING: f64 = 0.977;
 
-/// The seats that a level's requests held or waited for during a period.
+/// The seat demand of a priority level during one period: statistics of the number of seats that its requests held or waited for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
     pub high_watermark: f64,
@@ -36,8 +36,8 @@ impl Allocation {
         self.demand = demand;
     }
 
-    /// Returns the minimum number of seats for the level. It follows the peak demand, so a level gets back lent seats as soon as it has
-    /// needed them.
+    /// Returns the minimum number of seats for the priority level. The minimum follows the level's peak demand, so a level that has lent
+    /// seats to others gets them back as soon as it needs them.
     fn floor(&self) -> f64 {
         if self.is_exempt {
             self.demand.high_watermark.max(self.lower)
@@ -55,7 +55,7 @@ impl Allocation {
     }
 }
 
-/// Sets each level's current limit. Returns the fraction of their targets that the levels get.
+/// Sets the current seat limit of each priority level. Returns the fraction of its target number of seats that each level gets.
 pub(crate) fn allocate(levels: &mut [&mut Allocation]) -> f64 {
     let sum = |is_exempt: bool, of: &dyn Fn(&Allocation) -> f64| -> f64 {
         let some = levels.iter().filter(|level| level.is_exempt == is_exempt);

@@ -1,4 +1,5 @@
-//! A shared limit that no single holder can exhaust: each holder may hold only as much as stays free for the others.
+//! A shared budget that no single holder can exhaust: a holder may reserve more only if its total then does not exceed what remains free
+//! for the others.
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
@@ -33,14 +34,15 @@ impl Holdings {
     }
 }
 
-/// A limited amount shared among many holders. One holder gets at most half of it, the next half of the rest, and so on.
+/// A limited amount of a resource that many holders reserve parts of. One holder can reserve at most half of it, a second holder at most
+/// half of the rest, and so on.
 #[derive(Debug)]
 pub struct Budget {
     holdings: Mutex<Holdings>,
     limit: usize,
 }
 
-/// A part of a [`Budget`]; returned when dropped.
+/// An amount that is reserved from a [`Budget`]. It is given back to the budget when this value is dropped.
 #[derive(Debug)]
 pub struct Reservation<'a> {
     budget: &'a Budget,
@@ -56,7 +58,7 @@ impl Budget {
         }
     }
 
-    /// An empty reservation.
+    /// Creates a reservation for `holder` that initially takes nothing from the budget.
     pub fn reservation(&self, holder: u64) -> Reservation<'_> {
         Reservation {
             budget: self,
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn budget_holder_may_reserve_only_as_much_as_stays_free() {
+    fn holder_may_reserve_no_more_of_the_budget_than_it_leaves_free_for_others() {
         let budget = Budget::new(64);
         let mut all = [1, 2, 3].map(|holder| budget.reservation(holder));
         for (reservation, most) in all.iter_mut().zip([32, 16, 8]) {

@@ -21,11 +21,12 @@ use crate::schema::SchemaSpec;
 use crate::streams::Streams;
 use crate::{RequestDigest, Seats, StreamSeat, bootstrap, hash};
 
-/// The number of concurrent writes of the scheduler and controllers, per processor. The store commits in order, so any other write may wait
-/// behind that many.
+/// The limit on concurrent writes by the in-process scheduler and controllers, per processor. The store commits writes in order, so another
+/// client's write may have to wait behind this many per processor.
 const LOOPBACK_WRITES_PER_PROCESSOR: usize = 32;
 const LOOPBACK_WRITES_LIMIT: usize = 128;
-/// The maximum number of requests per level that have released their seats to wait for another process. One flow gets at most half.
+/// The maximum number of requests per priority level that may have released their seats while they wait for another process. One flow may
+/// have at most half of them.
 const RELEASED_LIMIT: usize = 2000;
 /// The maximum number of seats that one request takes.
 const REQUEST_SEATS_LIMIT: usize = 10;
@@ -199,12 +200,12 @@ impl FlowControl {
         found.expect("catch-all is mandatory").clone()
     }
 
-    /// Waits for `seats` seats, capped at the level's maximum per request.
+    /// Waits until the request is granted `seats` seats in its priority level. The number is capped at the level's maximum per request.
     ///
     /// # Errors
     ///
-    /// Returns 429 if the level rejects instead of queuing, the flow's queues are full, or a quarter of the time until the deadline has
-    /// passed.
+    /// Returns 429 if the priority level rejects requests instead of queuing them, if the flow's queues are full, or if the request has
+    /// waited a quarter of the time until `deadline`.
     pub async fn enter(
         &self,
         schema: &Classification,

@@ -1,4 +1,4 @@
-//! A [`QueueSet`] with a clock and a lock: requests wait here.
+//! A priority level, in which requests wait for their seats. It wraps a [`QueueSet`] with a clock and a lock.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ impl Level {
         set
     }
 
-    /// Waits for the request's seats, for at most a quarter of the time until the deadline.
+    /// Waits until this priority level grants the request its flow control seats. It waits for at most a quarter of the time that is left
+    /// until `deadline`.
     pub async fn enter(
         self: &Arc<Self>,
         request: Request,
@@ -128,8 +129,8 @@ impl Ticket {
         self.level.lock().release(self.id);
     }
 
-    /// Reacquires the seats that the request released. If it has several concurrent waits, only the first to end queues, because an entry
-    /// has one waker.
+    /// Waits until the request has reacquired the flow control seats that it released. If several tasks of the request call this
+    /// concurrently, only the first waits in the queue, because a queue entry holds only one waker.
     pub async fn resume(&self) {
         let is_queued = {
             let mut set = self.level.lock();
@@ -154,7 +155,8 @@ impl Drop for Ticket {
 pub struct WorkerSeats(Arc<Level>);
 
 impl WorkerSeats {
-    /// Creates a pool of `seats` seats. `released` limits the requests that have released their seat to wait for another process.
+    /// Creates a pool of `seats` seats. `released` is the maximum number of requests that may have released their seat while they wait for
+    /// another process.
     pub fn new(seats: usize, released: usize) -> Self {
         Self(Level::new(Limits {
             is_exempt: false,

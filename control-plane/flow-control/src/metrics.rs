@@ -1,4 +1,5 @@
-//! `apiserver_flowcontrol_*` and `apiserver_current_inflight_requests`, read from the levels at each scrape.
+//! The metrics `apiserver_flowcontrol_*` and `apiserver_current_inflight_requests`. Their values are read from the priority levels at each
+//! scrape.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/metrics`.
 

@@ -33,10 +33,11 @@ pub(crate) struct Limits {
     pub is_exempt: bool,
     pub seats: usize,
     pub queuing: Queuing,
-    /// The maximum number of requests that have released their seats to wait for another process, and still hold memory. The flows share it
-    /// as a [`crate::Budget`].
+    /// The maximum number of requests that have released their seats to wait for another process, but still hold memory. This limit is
+    /// shared among the flows as a [`crate::Budget`].
     pub released: usize,
-    /// Whether requests that released their seats queue to get them back. Otherwise they resume at once, and later requests wait longer.
+    /// Whether a request that has released its seats must queue again to get them back. If not, it resumes at once, and later requests wait
+    /// longer.
     pub requeues: bool,
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct Queue {
     pub waiting_seats: usize,
     pub executing: usize,
     pub executing_seats: usize,
-    /// The service charged to this queue, in seat-seconds of virtual time.
+    /// The amount of work that has been charged to this queue for fair queuing, in seat-seconds of virtual time.
     pub charged: f64,
 }
 
@@ -102,7 +103,7 @@ impl QueueSet {
         self.dispatch();
     }
 
-    /// Seats or queues a request, and returns its id.
+    /// Admits a request: gives it its seats at once, or puts it in a queue. Returns the request's id, or the reason why it is rejected.
     pub fn arrive(&mut self, request: Request) -> Result<usize, Rejection> {
         let place = self.place(&request);
         if let Some(stats) = self.schemas.get_mut(&request.schema) {
@@ -128,7 +129,8 @@ impl QueueSet {
         Ok(id)
     }
 
-    /// Ends a request in any phase. One that never started counts as rejected for `why`.
+    /// Removes the request `id`, whether it is waiting or executing. If it never started, the statistics count it as rejected for the
+    /// reason `why`.
     pub fn finish(&mut self, id: usize, why: Rejection) {
         self.leave_phase(id);
         let entry = self.entries.remove(id);
@@ -144,7 +146,7 @@ impl QueueSet {
         self.dispatch();
     }
 
-    /// Frees a request's seats until [`Self::resume`].
+    /// Frees the seats of the executing request `id` for other requests, until [`Self::resume`] is called for it.
     pub fn release(&mut self, id: usize) {
         if self.entries[id].phase == Phase::Executing {
             self.leave_phase(id);
@@ -154,7 +156,8 @@ impl QueueSet {
         }
     }
 
-    /// Seats or queues a request again after it released its seats. It never rejects, because the request may already have had effects.
+    /// Gives a request its seats again after it has released them, or queues it for them. The request is never rejected, because it may
+    /// already have had side effects.
     pub fn resume(&mut self, id: usize) {
         if self.entries[id].phase == Phase::Released {
             self.leave_phase(id);
@@ -166,8 +169,8 @@ impl QueueSet {
         }
     }
 
-    /// Returns whether a flow already has its full share of the requests that have released their seats, so that it may start no more
-    /// requests.
+    /// Returns whether a flow may start no more requests, because too many of its requests have temporarily released their seats. Each flow
+    /// gets only a share of the limit on such requests.
     pub fn is_stalled(&self, flow: Flow) -> bool {
         !self.limits.is_exempt
             && !flow.is_loopback
@@ -243,8 +246,8 @@ impl QueueSet {
         }
     }
 
-    /// Starts queued requests while seats are free. Narrow requests do not overtake a wide one whose turn it is, which would otherwise
-    /// starve.
+    /// Starts queued requests while seats are free. If the next request needs more seats than are free, requests that need fewer do not
+    /// overtake it, because it would otherwise starve.
     fn dispatch(&mut self) {
         while self.waiting.requests() > 0
             && self.fits(1)

@@ -22,7 +22,7 @@ pub struct Seats(Arc<Held>);
 #[derive(Debug)]
 struct Held {
     ticket: Ticket,
-    /// The seats that the request acquired earlier, at another level.
+    /// The seats that the request acquired earlier, at another priority level.
     outer: Option<Seats>,
 }
 
@@ -45,7 +45,7 @@ impl Seats {
     }
 }
 
-/// Whether this task works for a request that has been admitted.
+/// Returns whether the current task is handling a request that flow control has admitted, and which therefore holds seats.
 pub fn holds_seats() -> bool {
     SEATS.try_with(|_| ()).is_ok()
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_without_seats_releases_nothing() {
+    async fn releasing_seats_is_a_no_op_for_a_task_that_holds_none() {
         release_while(tokio::task::yield_now()).await;
         assert!(!holds_seats());
     }

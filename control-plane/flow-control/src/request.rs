@@ -24,7 +24,7 @@ pub struct RequestDigest<'a> {
     pub name: &'a str,
 }
 
-/// A hash with this process's seed, so that nobody can choose a name that collides with another's.
+/// Hashes `value` with this process's random seed, so that nobody can choose a name whose hash collides with that of another name.
 pub fn hash(value: impl Hash) -> u64 {
     static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::default);
     SEED.hash_one(value)
@@ -34,12 +34,12 @@ pub fn hash(value: impl Hash) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     pub hash: u64,
-    /// Whether the flow's callers are in this process. Their number of workers bounds the flow, so no queue length limit or wait timeout
-    /// applies to it.
+    /// Whether the flow's requests come from within this process. Their number is already bounded by the callers' number of workers, so no
+    /// queue length limit or wait timeout applies to them.
     pub is_loopback: bool,
 }
 
-/// A request as a priority level keeps it.
+/// The data that a priority level keeps about one request, such as its flow, its FlowSchema and its number of seats.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
     pub flow: Flow,
@@ -79,7 +79,7 @@ impl Details {
         }
     }
 
-    /// The flow distinguisher, and the columns of `includeRequestDetails`.
+    /// Returns the request's flow distinguisher, and the additional columns that the debug dump shows with `includeRequestDetails`.
     pub fn columns(&self) -> (String, [String; DETAILS - 2]) {
         let mut rest = self.text.as_str();
         let [distinguisher, group, mut columns @ ..] = self.lengths.map(|length| {

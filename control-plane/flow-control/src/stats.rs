@@ -65,7 +65,7 @@ pub(crate) struct SchemaStats {
     /// The wait durations of the requests that were dispatched.
     pub wait: Histogram,
     pub rejected_wait: Histogram,
-    /// The execution durations of regular requests and of watches.
+    /// The histograms of execution durations: the first for regular requests, and the second for watches.
     pub execution: [Histogram; 2],
     pub queue_length: Histogram,
     pub seats: Histogram,
@@ -108,7 +108,7 @@ impl Load {
     }
 }
 
-/// A level's load over time. The histograms have one observation for each nanosecond.
+/// The load of a priority level over time. The histograms are weighted by time: they get one observation for each nanosecond.
 #[derive(Clone, Debug)]
 pub(crate) struct Utilization {
     pub seats: Histogram,
@@ -119,7 +119,8 @@ pub(crate) struct Utilization {
     pub last_second: [usize; 2],
     /// The peak numbers of concurrently executing read-only and mutating requests in the current second.
     this_second: [usize; 2],
-    /// The time integrals of 1, of the seat demand and of its square over the current borrowing period.
+    /// The integrals over the current borrowing period of three functions of time: the constant 1 (which gives the elapsed time), the seat
+    /// demand, and the square of the seat demand.
     moments: [f64; 3],
     high_watermark: f64,
 }
@@ -140,7 +141,8 @@ impl Default for Utilization {
 }
 
 impl Utilization {
-    /// Records the executing and the waiting load between two times, each with its limit.
+    /// Records the load between the times `from` and `to`: the executing requests with the limit on seats, and the waiting requests with
+    /// the capacity of the queues.
     pub fn observe(
         &mut self,
         (from, to): (Duration, Duration),

@@ -1,4 +1,5 @@
-//! Counts watches and other streams, which hold no seat while they last: by user, and by what they watch.
+//! Counts the open watches and other streaming requests, by user and by the watched collection. Such requests hold no seat of a priority
+//! level while they are open.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/watch_tracker.go`.
 
@@ -24,7 +25,7 @@ struct Counts {
 #[derive(Debug, Default)]
 pub(crate) struct Streams(Arc<Mutex<Counts>>);
 
-/// One stream of a user, counted until dropped.
+/// A guard that counts one of a user's open streams until it is dropped.
 #[derive(Debug)]
 pub struct StreamSeat {
     counts: Arc<Mutex<Counts>>,
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn write_counts_watches_of_its_namespace_and_of_all_namespaces() {
+    fn watcher_count_of_a_write_includes_watches_of_its_namespace_and_of_all_namespaces() {
         let streams = Streams::default();
         let pods = |namespace| RequestDigest {
             resource: "pods",

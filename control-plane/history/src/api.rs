@@ -43,14 +43,14 @@ impl Display for ObjectFilter {
 /// The query parameters of all history routes. Each route ignores the parameters that it does not use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// Selects only changes of one of these objects.
+    /// The object filters. Only changes of an object that matches one of them are selected.
     pub objects: Vec<ObjectFilter>,
-    /// Only the changes with these IDs.
+    /// Restricts the query to the changes with these IDs.
     pub changes: Vec<u64>,
     /// Only changes that this user made, also while impersonating another.
     pub user: Option<String>,
     pub since: Option<Timestamp>,
-    /// Only changes with a lower ID.
+    /// If set, only changes with an ID lower than this one are listed.
     pub before: Option<u64>,
     pub limit: Option<usize>,
     pub diff: bool,
@@ -58,7 +58,7 @@ pub struct Query {
     pub dry_run: bool,
     /// Whether an undo reverts every change that passes the filters, and not only the last change of each object.
     pub all: bool,
-    /// Whether an undo overwrites what was written since the change.
+    /// Whether an undo overwrites the modifications that were made to an object after the change that is undone.
     pub overwrite: bool,
     /// Whether an undo continues without the objects that conflict or are rejected.
     pub partial: bool,
@@ -107,7 +107,8 @@ impl Query {
         Ok(query)
     }
 
-    /// The URL of [`CHANGES`] or [`UNDOS`], in a namespace or in the whole cluster.
+    /// Returns the URL for this query at `route`, which is [`CHANGES`] or [`UNDOS`]. The URL covers `namespace`, or the whole cluster if
+    /// that is `None`.
     pub fn url(&self, namespace: Option<&str>, route: &str) -> String {
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         // A master of 0.4 knows only `resource` and `name`, and rejects a list of IDs.
@@ -153,11 +154,13 @@ pub enum Action {
     Update,
     /// The object was removed, or marked for deletion.
     Delete,
-    /// A deleted namespace was removed after all its objects, or a deleted claim after its last pod.
+    /// The removal of an object that was already marked for deletion: a namespace after all its objects were gone, or a claim after the
+    /// last pod that used it was gone.
     Finalize,
 }
 
-/// One change of one object. The store holds it in this form too, so fields may only be added.
+/// One recorded change of one object. Changes are also persisted in the store in this form, so fields may be added but not changed or
+/// removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Change {
@@ -259,7 +262,7 @@ pub struct Step {
     /// The object's name, in the form of [`Change::object`].
     pub object: String,
     pub note: String,
-    /// Why the write failed.
+    /// The reason why this undo step's write failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
 }
@@ -274,7 +277,8 @@ pub struct Failure {
     pub fatal: bool,
 }
 
-/// The steps of an undo. Without `dryRun` they have been run up to the first failure, unless a step waits or blocks the undo.
+/// The steps of an undo, as reported to the client. The steps have been run, up to the first failure, except in three cases in which none
+/// is run: the request is a `dryRun`, a conflict blocks the undo, or the deletion of an object has not finished yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
     /// The oldest of the changes that are undone.
@@ -289,13 +293,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The changes that are undone, the oldest first.
+    /// Returns the changes that this plan undoes, the oldest first.
     pub fn changes(&self) -> impl Iterator<Item = &Change> {
         [&self.change].into_iter().chain(&self.more_changes)
     }
 
-    /// Returns the last step that waits for a deletion. A namespace or CRD comes first in the plan, but its deletion waits for those of the
-    /// later steps.
+    /// Returns the last step that cannot run until the deletion of its object has finished, if there is one. The last one is chosen because
+    /// a namespace or CRD comes first in the plan, but its deletion finishes only after those of the objects in later steps.
     pub fn waits_for(&self) -> Option<&Step> {
         self.steps.iter().rfind(|step| step.effect == Effect::Wait)
     }

@@ -1,6 +1,7 @@
-//! A request to the history, and what its user may see.
+//! Represents a request to the history API, and decides which journal entries its user may see.
 //!
-//! The API server has authorized only the URL. A request can reach entries of other scopes, so each entry is authorized again.
+//! The API server has authorized only the request's URL. A request can reach entries of other scopes than the URL names, so each entry is
+//! authorized again.
 
 use std::collections::HashMap;
 
@@ -78,7 +79,8 @@ impl<'a> Caller<'a> {
         self.host.allows(self.request, &info).await
     }
 
-    /// Records a `get` of the Secret in the audit log, whose policies know nothing of the history's routes.
+    /// Records a `get` of the Secret in the audit log, as if the caller had read it through the core API. This is needed because audit
+    /// policies do not know the routes of the history API.
     pub fn audit_secret(&self, namespace: &str, name: &str) {
         let info = RequestInfo {
             version: "v1".to_owned(),
@@ -88,7 +90,7 @@ impl<'a> Caller<'a> {
         self.host.audit_read(self.request, &path, &info);
     }
 
-    /// Requires a permission on the history's own resources.
+    /// Fails with 403 Forbidden unless the caller may perform `verb` on `resource` of the history API group in `namespace`.
     pub async fn require(
         &self,
         verb: &'static str,
@@ -109,8 +111,8 @@ impl<'a> Caller<'a> {
         Err(Status::forbidden(GROUP, resource, "", why))
     }
 
-    /// Returns the namespace whose RoleBindings authorize access to an entry. It is empty for an entry of an earlier namespace with the
-    /// same name.
+    /// Returns the namespace whose RoleBindings authorize access to a journal entry. Returns an empty string, which means the cluster
+    /// scope, if the entry's namespace has been deleted, even if a new namespace has the same name.
     pub fn authority<'e>(&self, entry: &'e Entry) -> &'e str {
         match namespace_uid(self.host, entry.scope()) {
             Some(uid) if uid == entry.namespace_uid => entry.scope(),
@@ -118,7 +120,8 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Whether the user may use the history to which the entry belongs, though perhaps not read its object.
+    /// Returns whether the user may list the change history that contains this entry. That does not imply permission to read the entry's
+    /// object.
     pub async fn may_list(&mut self, entry: &Entry) -> bool {
         self.remembered("list", (GROUP, CHANGES), self.authority(entry), "")
             .await

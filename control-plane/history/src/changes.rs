@@ -1,4 +1,4 @@
-//! Listing and purging changes.
+//! Lists and purges the entries of the change journal.
 
 use std::cmp::Reverse;
 
@@ -47,7 +47,7 @@ pub(crate) async fn list(
     })
 }
 
-/// The change, with its diff if the request asks for one.
+/// Returns the change of a journal entry as the API shows it, with its diff if the request asks for one.
 pub(crate) async fn shown(caller: &Caller<'_>, entry: &Entry) -> Result<Change, Status> {
     let mut change = entry.change.clone();
     if caller.query.diff

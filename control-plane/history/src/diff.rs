@@ -1,4 +1,4 @@
-//! A change as a unified diff of YAML. Pure.
+//! Renders a change of an object as a unified diff of YAML. It does no I/O.
 
 use std::time::Duration;
 

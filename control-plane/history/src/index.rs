@@ -1,4 +1,5 @@
-//! The size and age of every entry, so that a trim need not read the journal. It is loaded once, and then follows the store's watch.
+//! An index of the size and age of every journal entry, so that the journal can be trimmed without reading it. The index is loaded once,
+//! and then kept current by a watch on the store.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ pub(crate) struct Index {
     revision: Revision,
 }
 
-/// A journal entry's key suffix as the two numbers of [`journal::Entry::new_suffix`], which take a third of the memory of their text.
+/// A journal entry's key suffix, stored as the two numbers that [`journal::Entry::new_suffix`] formats. The numbers need only a third of
+/// the memory that their text does.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Suffix {
     microsecond: i64,
@@ -39,7 +41,7 @@ impl Suffix {
     }
 }
 
-/// The fields of an entry that a trim needs.
+/// The fields of a journal entry that are needed to trim the journal.
 struct Summary {
     id: u64,
     states_bytes: u32,
@@ -70,7 +72,8 @@ impl Summary {
 }
 
 impl Index {
-    /// Reads all entries. The pages are of different revisions until [`Self::follow`] has reached the newest.
+    /// Builds the index from all journal entries. They are read in pages, each at a possibly different revision, so the index is consistent
+    /// only once [`Self::follow`] has reached the newest revision.
     pub async fn load(store: &dyn Store) -> Result<Self, Status> {
         let revision = store.read_index().await.map_err(from_store)?;
         let watch = store.watch(journal::all_entries(), revision + 1).await;
@@ -226,7 +229,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn index_trims_the_same_entries_as_a_scan(rounds in vec((vec(entry(), 0..12), 0..60_000_u64, 0..40_i64), 1..5)) {
+        fn journal_index_selects_the_same_entries_for_trimming_as_a_full_scan(rounds in vec((vec(entry(), 0..12), 0..60_000_u64, 0..40_i64), 1..5)) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let (store, mut index) = (MemoryStore::default(), None);

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::api::Change;
 use crate::states::States;
 
-/// All keys of the journal begin with this. It is outside of `/xebec/`, all of which a master of 0.3 reads at its start.
+/// The prefix of all keys of the change journal. It is outside of `/xebec/`, because a master of version 0.3 reads every key below
+/// `/xebec/` when it starts.
 pub const PREFIX: &str = "/xebec-history/";
 const CHANGES: &str = "changes/";
 pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
@@ -29,8 +30,9 @@ pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const VOLUMES: (&str, &str) = ("", "persistentvolumes");
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
-/// The fixed weight of an entry, in addition to the size of its object. It bounds the number of entries that a trim leaves, and so the cost
-/// of a scan. Until the next trim, each master can add up to half as many again, if they are of the smallest kind.
+/// The fixed number of bytes that each journal entry counts towards the journal's size, in addition to the size of its object. It bounds
+/// the number of entries that remain after a trim, and so the cost of a scan. Until the next trim, each master can add up to 50% more
+/// entries, if all of them are as small as possible.
 pub(crate) const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
 /// The number of entries deleted per transaction. Each takes two operations, which stays within etcd's limit of 128.
@@ -63,7 +65,7 @@ impl Entry {
         suffix(now.as_microsecond(), rand::random())
     }
 
-    /// The namespace to whose history the change belongs; empty for the cluster.
+    /// Returns the namespace in whose history the change is listed, or an empty string for the history of cluster-scoped objects.
     pub fn scope(&self) -> &str {
         match self.change.group_resource() {
             NAMESPACES => &self.change.name,
@@ -112,7 +114,8 @@ pub(crate) fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
     path.split_once('/')
 }
 
-/// The keys and values of one change.
+/// Returns the store keys and values that record one change in the journal: the entry itself and, unless `states` is empty, the object's
+/// states before and after the change.
 pub(crate) fn rows(entry: &Entry, states: Bytes) -> Vec<(Bytes, Bytes)> {
     let json = serde_json::to_vec(entry).expect("an entry is JSON");
     let states = (!states.is_empty()).then(|| (entry.states_key(), states));
@@ -139,7 +142,8 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     }
 }
 
-/// Deletes journal entries, each given by its two keys.
+/// Deletes journal entries. Each is given by its two keys in the store: that of the entry itself, and that of the object's states before
+/// and after the change.
 pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Result<(), Status> {
     for entries in entries.chunks(DELETIONS_PER_TXN) {
         let keys = entries.as_flattened().iter().cloned();
@@ -200,7 +204,8 @@ impl<'a> Scan<'a> {
         Ok(Some(page.entries))
     }
 
-    /// Reads a page at the newest revision, which is several times faster than at that of the first page.
+    /// Reads the next page of the scan at the store's newest revision. That is several times faster than reading at the revision of the
+    /// scan's first page.
     pub async fn next_newest(&mut self) -> Result<Option<Vec<StoreEntry>>, Status> {
         self.revision = 0;
         self.next_stored().await

@@ -48,7 +48,7 @@ pub struct Limits {
     pub bytes: u64,
 }
 
-/// Why changes are not recorded now.
+/// The reason why the journal is currently not recording changes.
 #[derive(Debug, thiserror::Error)]
 pub enum Pause {
     #[error("the journal is turned off by --history-retention 0")]
@@ -80,7 +80,7 @@ pub trait Master: Send + Sync + 'static {
     fn is_leader(&self) -> bool;
 }
 
-/// The journal, as one master writes and serves it.
+/// One master's handle to the change journal, through which it writes and serves the journal.
 pub struct History {
     limits: Limits,
     master: Box<dyn Master>,

@@ -69,7 +69,8 @@ pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
     }
 }
 
-/// Whether the author or the subresource shows that the write is part of the cluster's own work.
+/// Returns whether a write is routine work of the cluster's own components, which the journal does not record. This is decided from the
+/// write's user and subresource.
 pub(crate) fn is_routine(write: &Write<'_>) -> bool {
     let is_by_component = match write.origin.remote {
         Some(_) => write.user.name.starts_with("system:node:"),
@@ -84,8 +85,9 @@ fn is_terminating(object: &[u8]) -> bool {
     scan::metadata_text(object, "deletionTimestamp").is_some()
 }
 
-/// Returns whether a controller deletes the object because another object was deleted. The objects of a CRD are deleted through `finalize`,
-/// Endpoints with their Service, and tokens with their ServiceAccount.
+/// Returns whether the write is a cascading deletion: a controller deletes the object because another object was deleted. This includes a
+/// CRD's objects, which are deleted through the subresource `finalize`, Endpoints that are deleted with their Service, and token Secrets
+/// that are deleted with their ServiceAccount.
 fn is_cascade(write: &Write<'_>) -> bool {
     let is_token = |secret| scan::find(secret, TOKEN_ACCOUNT).is_some();
     write.origin.remote.is_none()
@@ -268,7 +270,7 @@ mod tests {
     const MANIFEST: Author = (ADDONS, false);
 
     #[test]
-    fn users_changes_and_cascades_are_recorded_and_routine_work_is_not() {
+    fn changes_by_users_and_cascading_deletions_are_recorded_but_routine_writes_are_not() {
         #[rustfmt::skip]
     let cases = [
         (PERSON, "create", "configmaps", None, PLAIN, Some(Action::Create)),

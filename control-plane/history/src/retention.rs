@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn journal_limit_holds_and_a_busy_namespace_loses_only_its_own_entries(
+        fn journal_stays_within_its_limit_by_dropping_old_entries_of_the_busiest_namespace(
             quiet in vec((1..30_usize, 1..50_u64), 0..60), busy in vec(1..200_u64, 0..200), limit in 0..6000_u64,
         ) {
             let mut namespaces = vec![Vec::new(); 30];

@@ -12,7 +12,7 @@ use crate::types::Type;
 
 pub(crate) struct Selection<'a> {
     query: Query,
-    /// The types of each of the query's objects.
+    /// For each object filter in `query.objects`, the resource types that the filter names.
     types: Vec<Vec<Type>>,
     /// The requested namespace. Empty means all namespaces and the cluster scope.
     namespace: &'a str,
@@ -84,7 +84,7 @@ impl<'a> Selection<'a> {
         Scan::new(host.store(), &scopes)
     }
 
-    /// Whether the entry has the query's ID, user and time.
+    /// Returns whether the journal entry passes the query's filters on change ID, user and time.
     pub fn passes_filters(&self, entry: &Entry) -> bool {
         let (query, change) = (&self.query, &entry.change);
         // The leader runs Helm with the administrator's certificate, as a chart's ServiceAccount.
@@ -104,7 +104,7 @@ impl<'a> Selection<'a> {
             || self.namespace == entry.scope() && uid.is_none_or(|uid| *uid == entry.namespace_uid)
     }
 
-    /// Whether the entry belongs to the query's object at that position.
+    /// Returns whether the journal entry matches the object filter `query.objects[position]`.
     pub fn is_of_object(&self, position: usize, entry: &Entry) -> bool {
         let (name, types) = (&self.query.objects[position].name, &self.types[position]);
         name.as_ref().is_none_or(|name| *name == entry.change.name)
@@ -154,7 +154,8 @@ mod tests {
     use super::*;
     use crate::api::Change;
 
-    /// Selects `objects`, each `TYPE` or `TYPE/NAME`, in a namespace whose UID is `now`.
+    /// Returns a test selection of `objects` in `namespace`. Each object is given as `TYPE` or `TYPE/NAME`. The namespace's UID is set to
+    /// the string `"now"`.
     fn selection(namespace: &'static str, objects: &[&str]) -> Selection<'static> {
         let table = KindTable::builtin();
         let kinds = ["secrets", "namespaces", "nodes"]
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn selection_matches_the_named_objects_in_the_current_namespace_of_that_name() {
+    fn selection_matches_objects_by_name_but_not_in_an_earlier_namespace_of_the_same_name() {
         let entries = [
             entry("secrets", "shop", "a", "now"),
             entry("secrets", "shop", "b", "now"),
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_reads_only_the_scopes_that_can_hold_a_match() {
+    fn journal_scan_reads_only_the_namespaces_that_can_hold_a_match() {
         let check = |namespace: &'static str, objects: &[&str], expected: Option<Vec<&str>>| {
             let selection = selection(namespace, objects);
             let scopes = selection.scopes().map(Vec::from_iter);
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn user_filter_matches_an_impersonator_unless_it_ran_helm_for_a_chart() {
+    fn user_filter_also_matches_the_impersonator_except_for_writes_of_a_helm_chart() {
         let mut selection = selection("", &[]);
         selection.query.user = Some("admin".to_owned());
         for (user, impersonator, expected) in [

@@ -1,7 +1,8 @@
-//! Encodes an object's states before and after a change as one value. Pure.
+//! Encodes an object's states before and after a change as one value. It does no I/O.
 //!
 //! The value begins with two big-endian `u32`: the length of the earlier JSON, and the length of the suffix that the later JSON shares with
-//! it. The earlier JSON and the rest of the later one follow. Metadata comes first in an object, so a new label costs no second copy.
+//! it. Then come the earlier JSON, and the later JSON without that suffix. Metadata comes first in an object, so a change such as a new
+//! label does not store the rest of the object twice.
 
 use api_machinery::parse_stored;
 use bytes::{Buf, BufMut, Bytes};

@@ -1,4 +1,5 @@
-//! Keeps the journal within its limits. Every master trims it when it has added much; only the leader drops entries for their age.
+//! Keeps the journal within its size and age limits. Each master trims the journal to its size limit whenever it has added a fixed fraction
+//! of that limit. Only the leader deletes entries because of their age.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,13 +15,13 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The time after a start or a clock jump during which no entry expires, because the clock may be wrong.
 const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
-/// The divisor of the size limit: a master trims after adding `limit / FRACTION` bytes. The journal also shrinks to that size while space
-/// is critical.
+/// The divisor that is applied to the journal's size limit. A master trims the journal each time it has added `limit / FRACTION` bytes.
+/// While disk space is critically low, the whole journal is also shrunk to `limit / FRACTION` bytes.
 const FRACTION: u64 = 16;
 
 impl History {
-    /// Counts a recorded change towards the next trim. `bytes` is its size in the store; its weight can be several times larger, and would
-    /// cause that many more trims.
+    /// Adds a recorded change to the byte count that triggers the next trim of the journal. `bytes` is the change's actual size in the
+    /// store. Its weight against the size limit is not used, because that can be several times larger and would cause that many more trims.
     pub(crate) fn count_added(&self, bytes: u64) {
         let (before, step) = (self.added.fetch_add(bytes, Ordering::Relaxed), self.step());
         if before / step < (before + bytes) / step {
@@ -98,7 +99,8 @@ impl History {
         }
     }
 
-    /// Drops the entries that exceed the size `limit` or are older than `oldest`. It loads the index if there is none.
+    /// Deletes the history entries that exceed the history's size `limit`, and those that are older than `oldest`. If `index` is `None`,
+    /// the index of the entries is loaded from the store first.
     async fn trim(
         &self,
         index: &mut Option<Index>,
@@ -117,7 +119,8 @@ impl History {
         journal::delete(store, keys).await
     }
 
-    /// Keeps the index ahead of the store's compaction. An index that has fallen behind it is dropped.
+    /// Advances the journal's index to the store's applied revision, so that it stays ahead of the store's compaction. Sets `index` to
+    /// `None` if it has fallen behind the compaction.
     async fn follow(&self, index: &mut Option<Index>) {
         let Some(current) = index else { return };
         let applied = *self.host().store().applied().borrow();

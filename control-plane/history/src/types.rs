@@ -10,13 +10,14 @@ use crate::journal::Entry;
 
 /// A resource type: one item of a list such as `deploy,ing`.
 pub(crate) enum Type {
-    /// One served kind, or those of a category.
+    /// The served kinds that the name refers to: a single kind, or all kinds of a category.
     Served(Vec<Arc<Kind>>),
-    /// No served kind has this name. The journal may know it from a CRD that was deleted.
+    /// A type name that matches no kind that the API serves. The journal may still have entries of that type, from a CRD that was deleted.
     Unserved(String),
 }
 
-/// Ranks how well the suffix of `NAME[.VERSION][.GROUP]` matches a kind's group and versions. The lowest value is the best match.
+/// Ranks how well `suffix`, the part after the name in `NAME[.VERSION][.GROUP]`, matches a kind's group and versions. The lowest value is
+/// the best match, and `None` means no match. `serves` says whether the kind is served in a version.
 fn group_rank(suffix: &str, group: &str, serves: impl Fn(&str) -> bool) -> Option<usize> {
     let versioned = suffix.split_once('.');
     [

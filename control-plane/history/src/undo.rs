@@ -35,10 +35,10 @@ use targets::{Cause, Goal, Target};
 const CONCURRENT: usize = 16;
 /// The number of times that a step is retried after a conflict with a controller's write.
 const CONFLICT_RETRIES: usize = 5;
-/// The garbage collector counts as done when it has deleted nothing of a cascade for this long.
+/// How long the garbage collector must have deleted no further object of a cascading deletion for that deletion to count as finished.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
-/// The text that identifies a rejection by a quota. As in Kubernetes, admission errors have no reasons of their own, so this constant and
-/// the next are matched against the message.
+/// The part of an error message that identifies a rejection by a ResourceQuota. As in Kubernetes, admission errors have no specific
+/// `reason`, so this text and `MISSING_ACCOUNT` are searched for in the message.
 const EXCEEDED_QUOTA: &str = "exceeded quota";
 const MISSING_ACCOUNT: &str = "error looking up service account";
 
@@ -48,9 +48,9 @@ struct Undo<'a> {
     objects: Objects<'a>,
     request: Request,
     stages: Vec<Vec<Target>>,
-    /// The stage and the position of each target, by its object's UID.
+    /// For each object to be undone, by its UID: the index of its stage in the undo, and its index within that stage.
     positions: HashMap<String, (usize, usize)>,
-    /// The UIDs of the objects whose deletion would delete claims.
+    /// The UIDs of the objects whose deletion would also delete PersistentVolumeClaims.
     claim_owners: HashSet<String>,
 }
 
@@ -148,7 +148,7 @@ impl<'a> Undo<'a> {
         self.stages.iter().flatten()
     }
 
-    /// The target for the object with that UID, if it has this goal.
+    /// Returns this undo's entry for the object with the UID `uid`, if the undo's intended effect on that object is `goal`.
     fn target(&self, uid: &str, goal: Goal) -> Option<&Target> {
         let (stage, position) = *self.positions.get(uid)?;
         Some(&self.stages[stage][position]).filter(|target| target.goal == goal)
@@ -218,7 +218,8 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// Returns whether the conflicts block the undo. A partial undo also leaves out what was deleted with an object that conflicts.
+    /// Returns whether the conflicts in `steps` block the whole undo. In a partial undo, it also marks as conflicts the steps for objects
+    /// that were deleted together with a conflicting owner or namespace, so that they are skipped.
     fn resolve_conflicts(&self, steps: &mut [Step]) -> bool {
         if self.caller.query.partial {
             self.leave_out_mixed_namespaces(steps);
@@ -248,8 +249,9 @@ impl<'a> Undo<'a> {
         false
     }
 
-    /// Skips all writes in a namespace that has both a conflict and replaced objects. A newer object that stays, such as a claim, may
-    /// depend on one that would be replaced, such as its password.
+    /// Skips all writes of the undo in any namespace where it has both a conflict and objects to replace with earlier ones. Undoing only a
+    /// part is unsafe there: a newer object that stays, such as a claim, may depend on one that would be replaced, such as the Secret with
+    /// the password for its data.
     fn leave_out_mixed_namespaces(&self, steps: &mut [Step]) {
         let mut mixed = targets::namespaces_with_replacements(self.targets());
         let conflicts = steps.iter().filter(|step| step.effect == Effect::Conflict);
@@ -319,8 +321,8 @@ impl<'a> Undo<'a> {
         is_partial && !transient && !fatal
     }
 
-    /// Performs the write for a target. The decision is made again, because the plan holds no objects and earlier stages have changed the
-    /// cluster.
+    /// Performs the write that undoes the changes of one target object. It decides again what to write, because the plan holds no objects,
+    /// and earlier stages of the undo have changed the cluster.
     async fn write(&self, target: &Target) -> Result<(), Status> {
         let decision = self.decide(target).await?;
         decision

@@ -1,8 +1,9 @@
-//! Server-side apply and the ownership of fields, as pure functions on objects.
+//! Server-side apply and field ownership, as functions on objects that do no I/O.
 //!
-//! It follows KEP-555: every field has owners, kept in `metadata.managedFields`; an apply states what its manager wants,
-//! conflicts where others own a changed field, and removes what it no longer states. Objects come in and go out in one
-//! version of the API. It knows the schema table, not kinds, requests or storage; the time is handed in.
+//! It follows KEP-555. Every field has owners, which are recorded in `metadata.managedFields`. An apply lists the fields that its manager
+//! wants. It conflicts if it changes a field that another manager owns, and it removes the manager's fields that it no longer lists. Input
+//! and output objects are in the same API version. This module uses the schema table, but does not depend on kinds, requests or storage.
+//! The caller passes in the current time.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
 
@@ -39,15 +40,15 @@ use managed::{Manager, Managers};
 use track::{strip, tracked};
 use updater::{ConflictPolicy, Updater};
 
-/// The manager of the fields that an object had before it was first applied.
+/// The name of the field manager that owns the fields that an object had before its first server-side apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The field manager of kubectl's client-side apply. kubectl takes its fields over when it moves to server-side apply.
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// All annotations together may have this many bytes.
+/// The maximum total size of an object's annotations, in bytes.
 const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
 
-/// The type of an object as a whole.
+/// The schema type of a whole API object, as server-side apply uses it.
 pub trait ObjectType: Copy {
     type TypeRef: TypeRef;
 
@@ -56,7 +57,7 @@ pub trait ObjectType: Copy {
     /// Normalizes an object into the form in which it would be stored. Returns `false` if it does not fit the type.
     fn complete(self, object: &mut Value) -> bool;
 
-    /// Returns the empty object that a create is compared with. No manager owns its fields.
+    /// Returns the empty object that a newly created object is compared with. No field manager owns the empty object's fields.
     fn empty(self) -> Value;
 }
 
@@ -111,7 +112,8 @@ pub struct Conflict {
 /// Why an apply was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// 409 Conflict with this message; one cause of type `FieldManagerConflict` per conflict.
+    /// The apply conflicts with fields that other managers own. It is reported as 409 Conflict, with one cause of type
+    /// `FieldManagerConflict` per conflict.
     #[error("{}", conflict_message(.0))]
     Conflicts(Vec<Conflict>),
     /// The request is invalid (400 BadRequest).
@@ -123,7 +125,7 @@ pub enum ApplyError {
 }
 
 impl Conflict {
-    /// The message of the conflict's cause; its field is `path`.
+    /// Returns the message for this conflict's entry in the `causes` of a Status. That entry's field is `path`.
     pub fn cause(&self) -> String {
         format!("conflict with {}", self.manager)
     }
@@ -153,12 +155,15 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
     )
 }
 
-/// Applies a configuration: the new object with its `managedFields`, to be decoded and defaulted by the caller.
+/// Performs a server-side apply of `config`, and returns the new object with its `managedFields`. The caller must still decode and default
+/// that object.
 ///
-/// `live` is the stored object in the request's version, `None` if the apply creates it.
+/// `live` is the stored object in the request's version, or `None` if the apply creates the object.
 ///
 /// # Errors
-/// Conflicts unless `force`; a configuration that does not fit its type or has `managedFields`.
+///
+/// Fails on conflicts with other field managers, unless `force` is set. Also fails if `config` does not fit its type or has
+/// `managedFields`.
 pub fn apply<T: ObjectType>(
     writer: &FieldManager<'_, T>,
     live: Option<&Value>,
@@ -267,8 +272,8 @@ fn try_apply(
     Ok((new, managers))
 }
 
-/// Retries a conflicting apply so that kubectl can move from client-side to server-side apply. It may take the fields that its last-applied
-/// annotation lists and that nobody has changed since.
+/// Retries an apply that failed with conflicts, so that kubectl can migrate an object from client-side to server-side apply. The retry may
+/// take ownership of the fields that the last-applied annotation lists and that nobody has changed since.
 fn allow_last_applied(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
@@ -342,7 +347,8 @@ fn last_applied_fields(
     )
 }
 
-/// Updates kubectl's last-applied annotation to `config`, if the object has that annotation.
+/// Sets kubectl's last-applied annotation of the object `new` to the applied configuration `config`, if the object already has that
+/// annotation.
 fn sync_last_applied(new: &mut Value, config: &Value) {
     let Some(Value::Object(annotations)) = new.pointer_mut("/metadata/annotations") else {
         return;

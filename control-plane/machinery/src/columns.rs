@@ -212,7 +212,7 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
     (METRICS, "PodMetrics", &metrics::POD_METRICS),
 ];
 
-/// The columns of a kind.
+/// Returns the table columns of a kind, or the default columns if it has none of its own.
 pub(crate) fn find(group: &str, kind: &str) -> &'static ColumnSet {
     if (group, kind) == ("apiextensions.k8s.io", "CustomResourceDefinition")
         && crate::versions::since(KubernetesVersion::V1_37)

@@ -43,7 +43,7 @@ pub fn api_group_list(table: &KindTable) -> ApiGroupList {
     }
 }
 
-/// The document at `/apis/GROUP`; `None` when the group is not served.
+/// Returns the discovery document that is served at `/apis/GROUP`, or `None` if the group is not served.
 pub fn api_group(table: &KindTable, group: &str) -> Option<ApiGroup> {
     group_document(table, group, true)
 }
@@ -63,7 +63,8 @@ pub fn api_resource_list(table: &KindTable, group: &str, version: &str) -> Optio
     })
 }
 
-/// The hash by which clients notice that a resource's stored form changed; empty for kinds that are not stored.
+/// Returns the kind's `storageVersionHash`, by which clients notice that its storage version has changed. Returns an empty string for kinds
+/// that are not stored.
 pub fn storage_version_hash(kind: &Kind) -> String {
     if !kind.is_stored() {
         return String::new();

@@ -35,8 +35,9 @@ struct Field {
 
 type Table = HashMap<&'static str, Vec<Field>>;
 
-/// Converts a published value to upstream's internal form, for the value of a `FieldError`. `go_type` is upstream's type with its package:
-/// `core.Toleration`, `[]core.NodeSelectorTerm`, `*core.SecurityContext`. An unset struct that is not a pointer shows every field.
+/// Converts a value from its API form to the form of upstream's internal type, which is how a `FieldError` shows values. `go_type` is
+/// upstream's type with its package, such as `core.Toleration`, `[]core.NodeSelectorTerm` or `*core.SecurityContext`. An unset struct that
+/// is not a pointer is shown with all of its fields.
 pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Value {
     debug_assert!(is_internal_type(go_type), "no type {go_type}");
     print(go_type, value.into(), None)
@@ -52,7 +53,7 @@ pub fn internal_diff<'v>(
     diff::unified(&text(old.into()), &text(new.into()))
 }
 
-/// Whether [`as_internal`] knows a type.
+/// Returns whether `go_type` is a type code that [`as_internal`] knows.
 pub fn is_internal_type(go_type: &str) -> bool {
     match go_type.trim_start_matches(['*', '[', ']', '{', '}']) {
         name if name.contains('.') => table().contains_key(name),
@@ -94,7 +95,8 @@ fn field(word: &'static str) -> Field {
     }
 }
 
-/// Converts a published value to the internal type `go_type`. `holder` is the published object that contains the value.
+/// Converts a value from its public API form to the form of upstream's internal Go type `go_type`, for use in error messages. `holder` is
+/// the object, in its public API form, that contains the value.
 fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value {
     let value = value.filter(|value| !value.is_null());
     if let Some(target) = go_type.strip_prefix('*') {

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_are_rounded_as_asked() {
+    fn percentages_are_rounded_up_or_down_as_the_caller_specifies() {
         let quarter = IntOrString::Text("25%".into());
         assert_eq!(quarter.scaled(3, true), Ok(1));
         assert_eq!(quarter.scaled(3, false), Ok(0));

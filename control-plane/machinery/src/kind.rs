@@ -1,8 +1,8 @@
-//! A kind: everything about a type of object that is not in its schema or its rules.
+//! The description of a kind: everything about a type of object that is not in its schema or its validation rules.
 //!
-//! One row per group and kind; a custom resource has one for each version, because its versions differ in what they
-//! offer. The request pipeline, discovery, the store's keys and the watch caches all read rows; nothing
-//! branches on a kind's name. Rows are data and may be made at run time, so that custom resources are rows like others.
+//! The table of kinds has one row per group and kind. A custom resource has one row for each version, because its versions differ in what
+//! they offer. The request pipeline, discovery, the store's keys and the watch caches all read these rows, and nothing branches on a kind's
+//! name. Rows are plain data and can be created at run time, so custom resources are handled like built-in kinds.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/schema`.
 
@@ -37,12 +37,12 @@ pub struct Kind {
     pub short_names: Vec<Text>,
     pub categories: Vec<Text>,
     pub namespaced: bool,
-    /// Served versions that this row describes, the preferred one first.
+    /// The served API versions that this entry of the kind table describes, with the preferred version first.
     pub versions: Vec<Text>,
     /// The group in which objects are stored. It differs from `group` if the kind shares its storage with a kind of another group.
     pub storage_group: Text,
     pub storage_version: Text,
-    /// The version that discovery's storage hash is made of, where upstream's differs from `storage_version`.
+    /// The version from which discovery's `storageVersionHash` is computed, if upstream uses one other than `storage_version`.
     pub hash_version: Option<Text>,
     pub verbs: Verbs,
     pub subresources: Vec<Subresource>,
@@ -52,7 +52,7 @@ pub struct Kind {
     pub generation: bool,
     /// The fields that field selectors support in addition to `metadata.name` and `metadata.namespace`.
     pub selectable_fields: Vec<SelectableField>,
-    /// The error text for an unsupported field selector.
+    /// The style of the error message for a field selector that this kind does not support.
     pub field_selector_errors: FieldSelectorErrors,
     /// For a custom resource, a value that identifies the current state of its CRD. `None` for built-in kinds.
     pub definition: Option<Text>,
@@ -68,7 +68,7 @@ pub struct Subresource {
     /// Group of the body's kind where it differs from the parent's (`autoscaling` for `scale`).
     pub group: Option<Text>,
     pub version: Option<Text>,
-    /// Kind of the body.
+    /// The kind of the subresource's request and response body.
     pub kind: Text,
 }
 
@@ -79,18 +79,18 @@ pub struct SelectableField {
     pub label: Text,
     /// The dotted paths of the field in the stored form. The first that is set and not empty is used.
     pub paths: Vec<Text>,
-    /// The field's value where no path is set.
+    /// The value that selectors see for this field if the object has no value at any of `paths`.
     pub absent: Text,
 }
 
-/// Which of upstream's three error messages rejects an unsupported field selector.
+/// Selects which of upstream's three error messages a kind uses to reject an unsupported field selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldSelectorErrors {
     /// The message for kinds that can be selected only by metadata fields.
     OnlyMetadata,
     /// The message for kinds that have selectable fields of their own.
     NotSupported,
-    /// The message that also names the kind, as upstream's does for `Job`.
+    /// The error message for an unsupported field also names the kind, as upstream's message does for `Job`.
     NotSupportedForKind,
 }
 
@@ -130,7 +130,7 @@ impl Kind {
         self.storage_prefix.is_some()
     }
 
-    /// `apiVersion` for a served version: `v1`, `apps/v1`.
+    /// Returns the kind's `apiVersion` for a served version, such as `v1` or `apps/v1`.
     pub fn api_version(&self, version: &str) -> String {
         group_version(&self.group, version)
     }
@@ -201,7 +201,7 @@ pub enum FieldRef<'a> {
     Field(&'a SelectableField),
 }
 
-/// `apiVersion` of a group and version.
+/// Returns the `apiVersion` for a group and version: `GROUP/VERSION`, or just `VERSION` for the core group.
 pub fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn storage_keys_match_upstream() {
+    fn storage_keys_are_the_same_as_in_upstream_kubernetes() {
         let table = KindTable::builtin();
         for (group, kind, namespace, name, expected) in [
             ("", "Pod", "default", "web", "/registry/pods/default/web"),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn field_selectors_are_rejected_in_upstreams_words() {
+    fn unsupported_field_selectors_are_rejected_with_the_same_messages_as_upstream() {
         let table = KindTable::builtin();
         let rejection = |group, kind, label| {
             table

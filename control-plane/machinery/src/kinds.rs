@@ -1,6 +1,6 @@
-//! The built-in rows of the table of kinds: one file per family of groups, one row per kind.
+//! The built-in kinds, as rows of the table of kinds. There is one file per family of API groups, and one row per kind.
 //!
-//! Only what is stable in Kubernetes is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io`, which other
+//! Only the stable APIs of Kubernetes are served, as beta and alpha versions are off by default upstream too. `metrics.k8s.io`, which other
 //! clusters get from metrics-server, is also included.
 //!
 //! Upstream: `pkg/registry`.

@@ -1,5 +1,5 @@
-//! Lookups and comparisons of JSON values without hashing. Most maps of an object are small, and two copies of an object have their keys in
-//! the same order.
+//! Looks up and compares JSON values without hashing their keys. That is faster, because most maps in an API object are small, and two
+//! copies of an object have their keys in the same order.
 
 use serde_json::{Map, Value};
 
@@ -36,7 +36,8 @@ pub(crate) fn slot<'v>(map: &'v mut Map<String, Value>, name: &str) -> &'v mut V
     }
 }
 
-/// Whether two values are equal; as `==`, but quick where the members of both are in the same order.
+/// Returns whether two JSON values are equal. The result is that of `==`, but it is faster if the members of both values are in the same
+/// order.
 pub fn same(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {

@@ -1,7 +1,7 @@
-//! Metadata of objects, from parsed values and from raw bytes.
+//! Reads the metadata of objects, from parsed values and from raw bytes.
 //!
-//! The caches and the store see an object as bytes and need only its metadata; the pipeline has it as a `Value`. Knows no
-//! kind.
+//! The caches and the store see an object as bytes and need only its metadata; the request pipeline has it as a `Value`. This module is
+//! independent of any particular kind.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1`.
 
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resource_versions_are_numbers() {
+    fn resource_versions_parse_as_integers_and_other_values_are_rejected() {
         assert_eq!(parse_resource_version("42"), Ok(42));
         assert_eq!(
             parse_resource_version("abc").expect_err("text").to_string(),

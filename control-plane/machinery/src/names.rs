@@ -14,7 +14,7 @@ pub use keys::{
     port_number_errors,
 };
 
-/// Longest DNS label, qualified name without prefix, and label value.
+/// The maximum length of a DNS label, of a qualified name without its prefix, and of a label value.
 pub const MAX_LABEL_LENGTH: usize = 63;
 /// Longest DNS subdomain.
 pub const MAX_SUBDOMAIN_LENGTH: usize = 253;
@@ -49,7 +49,8 @@ fn is_lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-/// Returns whether `value` matches the pattern `[ends]([ends or inner]*[ends])?`.
+/// Returns whether `value` is not empty, `ends` accepts its first and last bytes, and every other byte is accepted by `ends` or is in
+/// `inner`. As a pattern, this is `[ends]([ends or inner]*[ends])?`.
 fn matches(value: &str, ends: impl Fn(u8) -> bool, inner: &[u8]) -> bool {
     let bytes = value.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else {

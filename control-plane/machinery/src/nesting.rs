@@ -1,7 +1,7 @@
 //! Limits on the number of values in a document and on their nesting depth.
 //!
-//! A parsed value takes fifty times the two bytes in which it can be written. An object nested deeper than the JSON parser accepts could be
-//! stored and never read again.
+//! The number is limited because a value that is written in two bytes takes fifty times as much memory once it is parsed. The depth is
+//! limited because an object nested deeper than the JSON parser accepts could be stored and never read again.
 
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
-//! OpenAPI documents of the API: one v3 document per group and version, their index, and the v2 document of everything.
+//! The OpenAPI documents of the API: one v3 document per group and version, their index, and one v2 document for the whole API.
 //!
-//! They are generated from the table of kinds and the schema table; descriptions come from `descriptions`. Documents are big
-//! (the core group's is two megabytes), so they are written piece by piece to a writer and never held as a tree; the
-//! caller keeps the compressed bytes, if anything. Must not know HTTP.
+//! They are generated from the table of kinds and the schema table; descriptions come from `descriptions`. Documents are big (the core
+//! group's is two megabytes), so they are written piece by piece to a writer and never held as a tree. The caller may cache the compressed
+//! bytes. This module must not know HTTP.
 //!
 //! Upstream: `vendor/k8s.io/kube-openapi/pkg/builder3`.
 
@@ -28,7 +28,8 @@ use operations::GroupVersion;
 pub use custom::{CustomKind, custom_definition_name, field_description, write_custom_openapi_v3};
 pub use v2::{OpenApiParts, openapi_v2, openapi_v2_protobuf};
 
-/// The index that `/openapi/v3` returns: for every document its URL, which carries a hash of what the document is made of.
+/// Returns the index that is served at `/openapi/v3`. It lists the URL of every document, and each URL includes a hash of the inputs from
+/// which the document is generated.
 pub fn openapi_v3_index(table: &KindTable) -> Value {
     let mut paths = Map::new();
     for path in document_paths(table) {
@@ -39,7 +40,8 @@ pub fn openapi_v3_index(table: &KindTable) -> Value {
     json!({"paths": paths})
 }
 
-/// The hash in the index of the document at `path` (`apis/apps/v1`), for `ETag` and for requests that name a hash.
+/// Returns the hash that the OpenAPI v3 index lists for the document at `path` (such as `apis/apps/v1`), or `None` if there is no such
+/// document. The hash is used for the `ETag` header and for requests that name a hash.
 pub fn openapi_v3_hash(table: &KindTable, path: &str) -> Option<String> {
     document_paths(table)
         .iter()
@@ -124,7 +126,7 @@ fn is_custom(table: &KindTable, group: &str) -> bool {
     })
 }
 
-/// Every path of a group and version with its path item.
+/// Returns all URL paths of an API group version, sorted, each with its OpenAPI path item.
 fn version_paths(table: &KindTable, group: &str, version: &str) -> Vec<(String, Value)> {
     let group_version = GroupVersion { group, version };
     let mut paths = vec![operations::resources(group_version)];
@@ -180,7 +182,8 @@ fn closure(schema: &Schema, expected: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     known
 }
 
-/// FNV-1a over everything a document is made of: the tables that are compiled in and the rows of its kinds.
+/// Returns an FNV-1a hash of all inputs of the OpenAPI document at `path`: the tables that are compiled in, and the entries of `table` for
+/// the document's kinds.
 fn hash(table: &KindTable, path: &str) -> String {
     let mut state = [0xcbf2_9ce4_8422_2325_u64, 0x9e37_79b9_7f4a_7c15];
     let mut feed = |bytes: &[u8]| {

@@ -1,6 +1,6 @@
-//! JSON patch (RFC 6902) and JSON merge patch (RFC 7386), with upstream's rejections.
+//! JSON patch (RFC 6902) and JSON merge patch (RFC 7386). Invalid patches are rejected as upstream rejects them.
 //!
-//! Strategic merge patch needs the schema and is elsewhere.
+//! Strategic merge patch needs the schema, and is in a separate module.
 //!
 //! Upstream: `vendor/gopkg.in/evanphx/json-patch.v4`.
 
@@ -22,7 +22,8 @@ use limits::Usage;
 /// The maximum number of operations in one JSON patch, as upstream.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 
-/// The patch size below which values are not counted before parsing, because so small a patch cannot exceed their limit.
+/// The size in bytes up to which a JSON patch is parsed without first counting its JSON values. A patch that small cannot exceed the limit
+/// on the number of values.
 const UNCOUNTED_BYTES: usize = 256 * 1024;
 
 /// A parsed JSON patch.
@@ -30,10 +31,11 @@ const UNCOUNTED_BYTES: usize = 256 * 1024;
 pub struct JsonPatch(json_patch::Patch);
 
 impl JsonPatch {
-    /// Reads a patch document.
+    /// Parses a JSON patch document.
     ///
     /// # Errors
-    /// 400 for a document that is no patch, 413 for one with too many operations.
+    ///
+    /// Returns 400 if the document is not a JSON patch, and 413 if it has too many operations.
     pub fn parse(body: &[u8]) -> Result<JsonPatch, Status> {
         let bad =
             |error: &dyn Display| Status::bad_request(format!("error decoding patch: {error}"));
@@ -97,10 +99,11 @@ impl JsonPatch {
     }
 }
 
-/// Reads a merge patch document.
+/// Parses a JSON merge patch document.
 ///
 /// # Errors
-/// 400 for a document that is not a JSON object.
+///
+/// Returns 400 for a document that is not a JSON object.
 pub fn parse_merge_patch(body: &[u8]) -> Result<Value, Status> {
     match serde_json::from_slice(body) {
         Ok(patch @ Value::Object(_)) => Ok(patch),
@@ -148,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_merge_patch_gives_the_same_object_as_a_merge_into_a_copy(object in value(), patch in value()) {
+        fn apply_merge_patch_gives_the_same_result_as_the_json_patch_crate(object in value(), patch in value()) {
             let mut copy = object.clone();
             json_patch::merge(&mut copy, &patch);
             prop_assert_eq!(apply_merge_patch(&object, &patch), copy);
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_that_does_not_apply_says_why() {
+    fn a_json_patch_that_cannot_be_applied_fails_with_the_reason() {
         let object = json!({"a": {"b": 1}, "c": [1]});
         for (operation, expect) in [
             (

@@ -32,7 +32,7 @@ fn fields_of(kind: &str, referent: Referent) -> References {
     References::new(schema, root.expect("a kind of the core"), referent)
 }
 
-/// The fields by which pods name objects of a kind.
+/// Returns the pod fields that refer by name to objects of the kind `referent`.
 pub fn pod_references(referent: Referent) -> &'static References {
     let found = POD.iter().find(|(known, _)| *known == referent);
     &found.expect("every kind is listed").1

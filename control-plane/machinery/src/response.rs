@@ -1,7 +1,7 @@
 //! Parses the JSON responses of other servers: webhooks, aggregated APIs, metrics APIs and nodes.
 //!
-//! A response has the same limits as a request, since the whole control plane shares one process. As in Go, `null` means unset, so types
-//! that are decoded here give their fields defaults.
+//! A response is subject to the same limits as a request, since the whole control plane shares one process. As in upstream, `null` means
+//! that a field is unset, so the types that are decoded here must have defaults for their fields.
 
 use std::fmt;
 
@@ -61,7 +61,8 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// A list whose items are not parsed yet: together they may hold more values than one document.
+/// A list response whose items are still unparsed JSON. They are parsed one by one, because together they may hold more values than the
+/// parser allows in one document.
 #[derive(Debug)]
 pub struct ListResponse<'a> {
     pub api_version: String,
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn null_in_a_response_means_unset() {
+    fn null_values_in_a_response_are_parsed_as_absent() {
         let json = br#"{"a": null, "b": [null, {"c": null, "d": 0}]}"#;
         assert_eq!(
             parse_response(json).expect("JSON"),
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn value_limit_applies_to_each_list_item_and_to_the_item_count() {
+    fn json_value_count_is_limited_for_each_list_item_and_so_is_the_number_of_items() {
         let values = |count| format!("[{}0]", "0,".repeat(count));
         let item = format!(r#"{{"x": {}}}"#, values(MAX_VALUES / 2));
         let list = format!(r#"{{"items": [{item}, {item}]}}"#);

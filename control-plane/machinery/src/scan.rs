@@ -30,13 +30,13 @@ fn seek<'a>(json: &'a [u8], path: &[&str]) -> Option<Scanner<'a>> {
     Some(scanner)
 }
 
-/// The text of a scalar in an object's metadata.
+/// Returns the text of the scalar field `metadata.NAME` in an object's JSON, where `NAME` is `name`.
 pub fn metadata_text<'a>(json: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
     text(find(json, &["metadata", name])?)
 }
 
-/// An object's `managedFields`, and the object with `null` in their place. They are often half of its values, and few readers
-/// need them.
+/// Splits an object's JSON into its `managedFields` and a copy of the object with `null` in their place. The `managedFields` often make up
+/// half of an object's values, and few readers need them.
 pub fn take_managed_fields(json: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     replace_managed_fields(json, b"null")
 }
@@ -49,7 +49,8 @@ pub fn replace_managed_fields<'a>(json: &'a [u8], others: &[u8]) -> Option<(&'a 
     Some((fields, [before, others, &json[scanner.at..]].concat()))
 }
 
-/// A scalar's text: a string's content, `true`, `12`. `None` for null, objects and lists.
+/// Returns the text of the raw JSON scalar `raw`: the content of a string, or a literal such as `true` or `12`. Returns `None` for null,
+/// objects and lists.
 pub fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
     match raw.first()? {
         b'"' if memchr::memchr(b'\\', raw).is_some() => {
@@ -63,7 +64,7 @@ pub fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
-/// The object that is the member `name` of the object `json`.
+/// Returns the JSON text of the field `name` of the JSON object `json`, or `None` if that field is missing or is not an object.
 pub fn sub_object<'a>(json: &'a [u8], name: &str) -> Option<&'a [u8]> {
     find(json, &[name]).filter(|value| value.first() == Some(&b'{'))
 }

@@ -1,7 +1,7 @@
-//! The schema of every built-in type as one compact table: fields, JSON types, defaults, list types, merge keys.
+//! The schema of every built-in type as one compact table: fields, JSON types, defaults, list types and merge keys.
 //!
-//! It is here so that decoding, defaulting, strategic merge, structured merge, OpenAPI and codecs all walk the same
-//! data instead of code per kind. It knows types only: no kinds' rules, no requests, no storage.
+//! Decoding, defaulting, strategic merge, structured merge, OpenAPI and the codecs all use this table, instead of having code for each
+//! kind. The module describes only types. It contains no rules of particular kinds, and nothing about requests or storage.
 //!
 //! Upstream: `api/openapi-spec/v3`.
 
@@ -82,7 +82,7 @@ pub struct List {
     pub item: Type,
     /// The list type that the published schema declares. `None` means atomic.
     pub list_type: Option<ListType>,
-    /// `x-kubernetes-list-map-keys`, empty except for [`ListType::Map`].
+    /// The list's `x-kubernetes-list-map-keys`. It is empty unless the list's type is [`ListType::Map`].
     pub keys: Box<[&'static str]>,
 }
 
@@ -133,7 +133,7 @@ pub struct Definition {
     pub unions: Option<&'static str>,
     /// The definition's fields, sorted by name.
     pub fields: Box<[Field]>,
-    /// Fields that Go's encoder writes even when they are zero: indices into `fields`.
+    /// The indices into `fields` of the fields that upstream's encoder writes even when they have their zero value.
     pub(crate) always_encoded: Box<[u16]>,
     /// Whether this definition or any type nested in it declares a default.
     pub(crate) defaults_below: bool,
@@ -148,7 +148,7 @@ pub struct Field {
     pub name: &'static str,
     pub ty: Type,
     pub(crate) flags: u8,
-    /// Protobuf field number in its Go struct; 0 where it has none.
+    /// The field's protobuf number in upstream's Go struct, or 0 if it has none.
     pub number: u16,
     /// The `x-kubernetes-map-type` declared on the field, which overrides that of its type.
     pub map_type: Option<MapType>,
@@ -160,7 +160,7 @@ pub struct Field {
     pub patch_merge_key: Option<&'static str>,
     /// Go structs that this field is inlined from, outermost first, as `Name:protobuf-number`, comma-separated.
     pub inlined: Option<&'static str>,
-    /// Go's spelling of the type, where it does not follow from `ty`.
+    /// The name of the field's type in upstream's Go source, if that name cannot be derived from `ty`.
     pub go_type: Option<&'static str>,
     /// The feature gate without which the field is dropped.
     pub gate: Option<Gate>,
@@ -183,7 +183,7 @@ impl Field {
         self.flags & POINTER != 0
     }
 
-    /// Whether Go's encoder leaves the field out when it is empty.
+    /// Returns whether upstream's Go encoder omits the field when it is empty (`omitempty`).
     pub fn omit_empty(&self) -> bool {
         self.flags & OMIT_EMPTY != 0
     }
@@ -243,12 +243,13 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Returns the table of this process's version of Kubernetes.
+    /// Returns the schema table for the Kubernetes version that this process uses.
     pub fn global() -> &'static Schema {
         Self::of(features::current().version())
     }
 
-    /// Returns the table of a version. The first call parses it, which takes on the order of milliseconds.
+    /// Returns the schema of the built-in types in a Kubernetes version. The first call for a version parses the embedded schema table,
+    /// which takes on the order of milliseconds.
     pub fn of(version: KubernetesVersion) -> &'static Schema {
         static SCHEMAS: PerVersion<Schema> = PerVersion::new();
         SCHEMAS.get(version, || table::load(TABLE, version))
@@ -258,14 +259,15 @@ impl Schema {
         self.version
     }
 
-    /// A number that changes with the table: the checksum and length in the packed data's trailer.
+    /// Returns a fingerprint that changes whenever the schema table changes. It consists of the checksum and the length in the trailer of
+    /// the table's compressed data.
     pub fn fingerprint() -> u64 {
         TABLE
             .last_chunk::<8>()
             .map_or(0, |tail| u64::from_le_bytes(*tail))
     }
 
-    /// The definition that is served as this group (empty for core), version and kind.
+    /// Returns the id of the schema definition for this group (empty for core), version and kind, or `None` if there is none.
     pub fn kind(&self, group: &str, version: &str, kind: &str) -> Option<TypeId> {
         let key = |kind: &DefinitionKind| (kind.kind, kind.group, kind.version);
         self.kinds
@@ -295,7 +297,8 @@ impl Schema {
         &self.maps[id.0 as usize]
     }
 
-    /// Every definition, sorted by name. Those of other versions have no fields and no kinds.
+    /// Returns every type definition with its id, sorted by name. Definitions that exist only in other Kubernetes versions are included,
+    /// but have no fields and no kinds.
     pub fn definitions(&self) -> impl Iterator<Item = (TypeId, &Definition)> {
         self.definitions
             .iter()
@@ -303,8 +306,8 @@ impl Schema {
             .map(|(index, definition)| (TypeId(index as u32), definition))
     }
 
-    /// The type at a path of field names from `root`; lists and maps are stepped through without an element
-    /// (`["spec", "containers", "image"]`).
+    /// Returns the type at `path`, a sequence of field names that starts at the type `root`, or `None` if there is no such field. A list
+    /// needs no index in the path, as in `["spec", "containers", "image"]`. For a map, any name leads to the type of its values.
     pub fn walk(&self, root: TypeId, path: &[&str]) -> Option<Type> {
         let mut ty = Type::Struct(root);
         for name in path {

@@ -25,8 +25,8 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder";
 const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList";
 
-/// The maximum number of list elements that one patch may process. A patch that repeats an element would otherwise have the lists inside it
-/// merged as many times.
+/// The maximum number of list elements that one patch may process. Without this limit, a patch that repeats an element many times would
+/// cause the lists inside that element to be merged once per repetition.
 const MAX_MERGED_ELEMENTS: usize = 1_000_000;
 
 type Object = Map<String, Value>;

@@ -1,7 +1,7 @@
-//! The `Table` form of objects (KEP-331): what `kubectl get` prints, computed by the server.
+//! The `Table` form of objects (KEP-331), which the server computes and `kubectl get` prints.
 //!
-//! Columns and cells of a kind come from `columns`; this file makes the document. Cells are read from the stored form of an
-//! object, and ages from the instant that is handed in.
+//! The columns and cells of a kind come from `columns`, and this module assembles the document. Cells are read from the stored form of an
+//! object. Ages are computed relative to a time that the caller passes in.
 //!
 //! Upstream: `pkg/printers/tablegenerator.go`.
 
@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 /// `apiVersion` of tables and partial objects.
 pub const META_V1: &str = "meta.k8s.io/v1";
 
-/// One column's heading.
+/// The definition of one column of a Table: its name, type, format, description and priority.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Column {
     pub name: &'static str,
@@ -28,7 +28,7 @@ pub struct Column {
 }
 
 impl Column {
-    /// A column of text that is always shown.
+    /// Creates a string column with the priority 0, which is shown even without `-o wide`.
     pub const fn text(name: &'static str, description: &'static str) -> Column {
         Column {
             name,
@@ -50,7 +50,7 @@ impl Column {
         }
     }
 
-    /// A column of flags that is always shown.
+    /// Returns a table column of type `boolean` that is always shown.
     pub const fn boolean(name: &'static str, description: &'static str) -> Column {
         Column {
             name,
@@ -113,7 +113,7 @@ pub struct TableRow {
     pub cells: Vec<Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Value>,
-    /// The object in the served version, its metadata, or null.
+    /// The object that is included in the row: the whole object in the served version, only its metadata, or null.
     pub object: Value,
 }
 
@@ -143,7 +143,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table with the columns of `columns`.
+    /// Creates a table with these columns and no rows.
     pub fn new(columns: &ColumnSet, metadata: ListMeta) -> Table {
         Table {
             kind: "Table",
@@ -156,8 +156,8 @@ impl Table {
 }
 
 impl TableRow {
-    /// The row of an object in its stored form. `served` is the same object in the version that was asked for; with
-    /// `IncludeObject::Object` it becomes part of the row.
+    /// Builds the table row of an object. The cells are computed from `stored`, the object in its storage version. `served` is the same
+    /// object in the requested version, which is included in the row with `IncludeObject::Object`.
     pub fn new(
         columns: &ColumnSet,
         stored: &Value,
@@ -184,7 +184,7 @@ pub fn partial_object_metadata(object: &Value) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": META_V1, "metadata": metadata})
 }
 
-/// The columns of a kind; name and creation time where it has none of its own.
+/// Returns the table columns of a kind. A kind without columns of its own gets the default ones: name and creation time.
 pub fn columns_of(kind: &Kind) -> &'static ColumnSet {
     crate::columns::find(&kind.group, &kind.kind)
 }

@@ -1,6 +1,7 @@
-//! Times as the API writes them, and ages as `kubectl get` shows them.
+//! Formats times as the API writes them, and ages as `kubectl get` shows them.
 //!
-//! `metav1.Time` has whole seconds, `metav1.MicroTime` six decimals, both in UTC. The clock is always handed in.
+//! `metav1.Time` has whole seconds and `metav1.MicroTime` has six decimals, both in UTC. This module never reads the clock: callers pass in
+//! the current time.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/duration`.
 
@@ -54,7 +55,7 @@ mod tests {
     use crate::schema::parse_time;
 
     #[test]
-    fn times_are_written_as_upstream() {
+    fn times_are_formatted_in_utc_with_the_same_precision_as_upstream() {
         let time = parse_time("2026-11-22T19:27:26.123456789+01:00").expect("valid");
         assert_eq!(format_time(time), "2026-11-22T18:27:26Z");
         assert_eq!(format_micro_time(time), "2026-11-22T18:27:26.123456Z");

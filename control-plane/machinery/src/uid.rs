@@ -2,7 +2,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/uuid`.
 
-/// A UUID of version 4. The thread's generator is as unpredictable as the kernel's, and needs no system call.
+/// Returns a new random (version 4) UUID. It uses the thread's random number generator, which is as unpredictable as the kernel's and needs
+/// no system call.
 pub fn new_uid() -> String {
     uuid::Builder::from_random_bytes(rand::random())
         .into_uuid()

@@ -175,7 +175,7 @@ fn cost_of_a_request_is_linear_in_its_size() {
 }
 
 #[test]
-fn a_json_patch_costs_no_more_than_its_limits_allow() {
+fn memory_and_time_of_an_expensive_json_patch_stay_bounded() {
     let live = json!({"data": {"a": "x".repeat(1 << 16)}, "list": vec![0; 1 << 14]});
     let operations: [Make<Value>; 6] = [
         (

@@ -157,7 +157,7 @@ impl Authority {
         }
     }
 
-    /// Returns and clears the error that has postponed a due renewal since the last call.
+    /// If an error has prevented a due certificate renewal since the last call, returns that error and clears it.
     pub(super) fn take_postponed(&self) -> Option<PkiError> {
         self.0.postponed.lock().take()
     }

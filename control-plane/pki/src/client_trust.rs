@@ -44,7 +44,7 @@ pub struct ClientTrust {
     front_proxy: Arc<TrustedCas>,
 }
 
-/// The client CAs that are trusted between two changes of the CA.
+/// One generation of the trusted client CAs. It is replaced whenever the cluster's CA is rotated.
 struct Trusted {
     generation: u64,
     verifier: Arc<TrustedCas>,

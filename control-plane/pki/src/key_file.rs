@@ -13,8 +13,9 @@ use crate::TokenKeys;
 /// The number of bytes that encode to one 64-character line of PEM.
 const BYTES_PER_LINE: usize = 48;
 
-/// Each key of the file, in a PEM form that [`TokenKeys`] reads. Private keys come first, and the public keys of certificates last.
-/// Other blocks are skipped, as are certificates with other types of keys, which a chain may hold.
+/// Returns each key in the PEM file `text`, re-encoded in a PEM form that [`TokenKeys`] reads. Private keys come first, and the public keys
+/// of certificates last. Other PEM blocks are skipped. So are certificates with an unsupported key type, which a certificate chain may
+/// contain.
 pub fn keys_in_pem(text: &str) -> Vec<String> {
     let lines = Vec::from_iter(text.lines().map(str::trim)).join("\n");
     let mut blocks = Vec::from_iter(Pem::iter_from_buffer(lines.as_bytes()).flatten());
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pem_blocks_do_not_hide_the_signing_key() {
+    fn signing_key_is_found_in_a_pem_file_that_starts_with_other_blocks() {
         let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
         let certificate = rcgen::CertificateParams::default()
             .self_signed(&other)

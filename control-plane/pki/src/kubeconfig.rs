@@ -1,4 +1,4 @@
-//! The text of a kubeconfig with one cluster and one user, everything embedded.
+//! Renders a kubeconfig with one cluster and one user, in which all certificates and keys are embedded.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/kubeconfig`.
 
@@ -8,7 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use super::KeyPairPem;
 use crate::key_file::pkcs8_as_sec1;
 
-/// A kubeconfig for `user` with a client certificate. `name` is that of the cluster and of the context.
+/// Returns a kubeconfig in which `user` authenticates with a client certificate. `name` is used as the name of both the cluster and the
+/// context.
 pub fn kubeconfig(
     name: &str,
     server_url: &str,

@@ -70,7 +70,7 @@ pub struct PkiConfig {
 }
 
 impl PkiConfig {
-    /// The names and addresses in the API's certificate.
+    /// Returns the DNS names and IP addresses in the API server's serving certificate.
     pub fn api_names(&self) -> Vec<String> {
         Profile::apiserver(self).sans
     }
@@ -139,7 +139,7 @@ pub struct NodeIdentity {
     /// The node's client certificate and key, for `CN=system:node:NAME`, `O=system:nodes`.
     pub client: KeyPairFiles,
     pub serving: KeyPairFiles,
-    /// The CA that both sides trust.
+    /// The path of the CA certificate that both the node agent and the API server trust.
     pub ca: PathBuf,
 }
 
@@ -171,7 +171,7 @@ struct Shared {
 struct Issued {
     /// The profiles of the client certificate and the serving certificate of this machine's node.
     node: Option<[Profile; 2]>,
-    /// The administrator's kubeconfigs, with the server's URL.
+    /// The admin kubeconfig files, each with the API server URL that is written into it.
     kubeconfigs: Vec<(KubeconfigFile, String)>,
     /// The masters' virtual IP, which is an additional address in the API server's certificate.
     api_vip: Option<IpAddr>,
@@ -290,7 +290,7 @@ impl Pki {
         self.renew(SystemTime::now()).map(drop)
     }
 
-    /// The CA and the service-account keys that this server trusts now.
+    /// Returns the rotation status: the CAs and the service account keys that this server currently trusts.
     pub fn rotation(&self) -> RotationStatus {
         rotation_status::of(self)
     }
@@ -356,8 +356,8 @@ impl Pki {
         self.0.ca.load().pem().to_owned()
     }
 
-    /// Returns the cross-signed certificate in PEM to append to each certificate of the CA, so that clients that trust only the previous CA
-    /// accept it.
+    /// Returns the current CA's certificate as cross-signed by the previous CA, in PEM. It is appended to each certificate that the current
+    /// CA issues, so that clients that trust only the previous CA accept that certificate.
     pub fn ca_cross_pem(&self) -> String {
         self.0.ca.load().cross().to_owned()
     }
@@ -372,7 +372,8 @@ impl Pki {
         self.0.front_proxy_ca.pem()
     }
 
-    /// The keys of service-account tokens; a [`reload`](Self::reload) replaces them in all clones.
+    /// Returns a shared handle to the keys that sign and verify service-account tokens. A [`reload`](Self::reload) replaces the keys in
+    /// every such handle.
     pub fn token_keys(&self) -> TokenKeys {
         self.0.token_keys.clone()
     }
@@ -403,7 +404,8 @@ impl Pki {
         self.issue(&self.0.ca.load(), &Profile::admin())
     }
 
-    /// Certificates of the node `name` on this machine. `addresses` go into the serving certificate beside the name.
+    /// Returns the certificate files of the node `name` that runs on this machine, and issues the certificates if necessary. The serving
+    /// certificate is valid for `addresses` as well as for the name.
     pub fn node_identity(
         &self,
         name: &str,
@@ -436,7 +438,7 @@ impl Pki {
         }
     }
 
-    /// Writes the administrator's kubeconfig (mode 600) for the server at `url`, and again when its certificate is renewed.
+    /// Writes the administrator's kubeconfig (mode 600) for the server at `url`. The file is rewritten whenever its certificate is renewed.
     pub fn write_admin_kubeconfig(&self, path: &Path, url: &str) -> Result<(), PkiError> {
         self.keep_admin_kubeconfig(
             KubeconfigFile {

@@ -180,7 +180,7 @@ fn store_names(config: &PkiConfig) -> Vec<String> {
     names
 }
 
-/// A self-signed CA.
+/// Returns the certificate parameters of a self-signed CA.
 pub(super) fn authority(common_name: &str, now_unix_seconds: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(common_name, None);

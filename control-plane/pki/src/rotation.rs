@@ -1,8 +1,10 @@
-//! Computes the new file contents for a rotation of the cluster's CA or of the service-account key. Pure.
+//! Computes the new file contents for a rotation of the cluster's CA or of the service-account key. It does no I/O.
 //!
-//! A new CA has the subject of the old one. Its key is cross-signed by the old CA, and that certificate is sent with every certificate that
-//! it issues, so clients that trust only the old CA accept them at once. Both CAs are in `ca.crt` from the start of the rotation until it
-//! is finished. Earlier certificates therefore stay valid, in whatever order masters, nodes and kubeconfigs pick up the change.
+//! A new CA has the same subject as the old one, and the old CA cross-signs its key. The cross-signed certificate is sent with every
+//! certificate that the new CA issues, so clients that trust only the old CA accept the new certificates at once.
+//!
+//! Both CAs are in `ca.crt` from the start of the rotation until it is finished. Earlier certificates therefore stay valid, in whatever
+//! order masters, nodes and kubeconfigs pick up the change.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -58,7 +60,7 @@ pub enum RotationStep {
     Begin,
     /// The old CA or key signs again, and the new one stays trusted.
     Revert,
-    /// Only the CA or key that currently signs stays trusted.
+    /// The last step of a rotation, after which only the CA or key that currently signs is trusted.
     Finish,
 }
 

@@ -24,7 +24,7 @@ fn config() -> PkiConfig {
 }
 
 #[test]
-fn keys_are_private_and_survive_a_restart() {
+fn key_files_are_readable_only_by_their_owner_and_survive_a_restart() {
     let dir = tempfile::tempdir().expect("directory");
     let tls = dir.path().join("tls");
     let first = Pki::load_or_create(&tls, &config()).expect("created");
@@ -93,7 +93,8 @@ fn renewal_that_cannot_be_written_keeps_the_old_pair_and_is_reported() {
     assert!(pki.renew_all(due).is_ok() && pki.admin().expect("admin") != before);
 }
 
-/// Each case lists the clock's error in days at successive renewals. The certificates must stay valid for a correct clock.
+/// Checks that certificates that were renewed while the clock was wrong are also valid for a correct clock. Each case lists the clock's
+/// error in days at successive renewals.
 #[test]
 fn certificates_issued_with_a_wrong_clock_are_valid_for_a_correct_clock() {
     let real = SystemTime::now();
@@ -158,7 +159,7 @@ fn not_yet_valid_certificate_from_an_older_version_is_replaced() {
 }
 
 #[test]
-fn an_authority_without_its_key_is_refused() {
+fn loading_fails_if_the_key_file_of_the_ca_is_missing() {
     let dir = tempfile::tempdir().expect("directory");
     Pki::load_or_create(dir.path(), &config()).expect("created");
     std::fs::remove_file(dir.path().join("ca.key")).expect("removed");
@@ -314,7 +315,7 @@ impl rustls::time_provider::TimeProvider for Clock {
     }
 }
 
-/// The certificate that the server shows to a client whose clock is at `now`; none if the client does not trust it.
+/// Returns the certificate that the server presents to a client whose clock is at `now`, or `None` if that client does not trust it.
 async fn shown(acceptor: &TlsAcceptor, pki: &Pki, now: SystemTime) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots.add(pki.ca_der().clone()).expect("root");

@@ -49,7 +49,8 @@ impl Pki {
         peer_ca.pem()
     }
 
-    /// A certificate for the witness at `address`. Only the key is taken from the request.
+    /// Signs a peer certificate for the witness at `address`, and returns it in PEM. Only the public key is taken from the certificate
+    /// request.
     pub fn sign_witness(
         &self,
         request: &str,

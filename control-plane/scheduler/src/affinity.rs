@@ -78,7 +78,7 @@ impl Scope {
     }
 }
 
-/// A weighted affinity term of a pod on a node.
+/// An inter-pod affinity or anti-affinity term of a pod that is already on a node, with the term's weight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WeightedTerm {
     pub term: Term,

@@ -66,7 +66,7 @@ pub struct SpreadArgs {
 /// The arguments of the InterPodAffinity plugin.
 #[derive(Clone, Debug)]
 pub struct PodAffinityArgs {
-    /// The weight that an existing pod's required affinity term adds to the score of an incoming pod that it selects.
+    /// The weight that is added to a node's score if an existing pod's required affinity term selects the incoming pod.
     pub hard_weight: i64,
     /// Whether the preferred terms of existing pods are ignored for an incoming pod that has no preferred terms itself.
     pub ignores_wishes_of_others: bool,
@@ -84,7 +84,8 @@ pub struct PreemptionArgs {
 pub struct VolumeBindingArgs {
     /// How long a pod's volumes may take to be bound.
     pub bind_timeout: Duration,
-    /// The points of the function from the percentage of a node's storage that the pod would take to a score from 0 to 100.
+    /// The points that define the scoring function. Each maps the percentage of a node's storage that the pod would use to a score from 0
+    /// to 100.
     pub shape: Option<Vec<(i64, i64)>>,
 }
 

@@ -79,7 +79,8 @@ pub struct Cluster {
     pub nominated: Nominator,
     pub budgets: Budgets,
     pub priorities: Priorities,
-    /// The waiting pods that the change being applied may make schedulable, each with its events. No other pods are woken.
+    /// The queued pods that the cluster change now being applied may make schedulable, each with the cluster events that concern it. No
+    /// other pods are retried because of this change.
     pub woken: Vec<(ObjectKey, ClusterEvents)>,
 }
 
@@ -129,13 +130,13 @@ impl Cluster {
         Some(pod)
     }
 
-    /// Returns whether a different pod with the same name as `pod` is counted on a node.
+    /// Returns whether the cache holds, on any node, a pod with the same namespace and name as `pod` but a different UID.
     pub fn has_successor(&self, pod: &PodInfo) -> bool {
         self.counted(&pod.key)
             .is_some_and(|other| other.uid != pod.uid)
     }
 
-    /// The node on which the pod is counted, if that exists.
+    /// Returns the node to which the pod `key` is assigned in this cache. Returns `None` if the pod is not assigned or its node is unknown.
     pub fn node_of(&self, key: &ObjectKey) -> Option<&NodeInfo> {
         let (_, node) = self.placed.get(&key.namespace)?.get(&key.name)?;
         self.node(node)

@@ -57,7 +57,8 @@ fn generated_claims(pod: &Pod) -> Option<&[PodResourceClaimStatus]> {
     pod.status.as_ref()?.resource_claim_statuses.as_deref()
 }
 
-/// Whether the pod's nomination ends: it is assigned elsewhere, or nominated for another node.
+/// Returns whether the pod `old` was nominated for a node and no longer is. `new` is the node that the pod is now assigned to or nominated
+/// for, if any.
 fn frees_resources(old: Option<&Pod>, new: Option<&str>) -> bool {
     old.and_then(nominated_node)
         .is_some_and(|old| new != Some(old))
@@ -168,7 +169,7 @@ impl Shared {
         });
     }
 
-    /// Records the pod's start time in the cache, because preemption considers its age.
+    /// Records the pod's start time in the scheduler's cache, because preemption considers the age of pods.
     fn pod_started(&self, state: &mut State, old: Option<&Pod>, new: &Pod) {
         let Some(time) = start_time(new).filter(|_| old.and_then(start_time).is_none()) else {
             return;

@@ -28,7 +28,7 @@ const EXTENDER_EVENTS: ClusterEvents = ClusterEvents::NODE
 #[derive(Default)]
 pub struct Failure {
     pub error: FitError,
-    /// The nominated node; an empty name clears the nomination.
+    /// The node that preemption nominates for the pod. An empty name clears the current nomination.
     pub nominated: Option<String>,
     /// The task that evicts the preemption victims or deallocates a claim, if any.
     pub task: Option<Task>,
@@ -132,7 +132,8 @@ fn with_nominated_pods(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
     Some(trial)
 }
 
-/// Returns why the node rejects the pod, either with the pods nominated for it or without them. The node may be a trial copy.
+/// Returns why the node rejects the pod, or `None` if the pod fits. The pod must fit both with and without the pods that are nominated for
+/// the node. `node` may be a modified copy of a real node.
 pub fn rejection_of(
     cycle: Cycle<'_>,
     filters: &Filters<'_>,

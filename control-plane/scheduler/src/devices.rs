@@ -1,7 +1,7 @@
 //! The scheduler's state for dynamic resource allocation: the available devices, the claims, and the pods that wait for each claim.
 //!
 //! `inventory` has the slices and classes, `claims` has the completed and in-flight allocations, and `allocator` finds devices for claims
-//! on one node. All of it is pure, and empty in a cluster without devices.
+//! on one node. None of this does I/O, and the state is empty in a cluster without devices.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/dra_manager.go`.
 
@@ -39,7 +39,8 @@ use crate::event_handlers::EventHandlers;
 pub struct Devices {
     pub inventory: inventory::Inventory,
     pub claims: claims::Claims,
-    /// The unscheduled pods, by the claims that they refer to. A claim generated from a template refers to its pod itself.
+    /// The keys of the unscheduled pods, indexed by the ResourceClaims that they name. Claims generated from a template need no entry,
+    /// because such a claim has its pod as its owner.
     waiters: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 

@@ -1,5 +1,5 @@
-//! The equivalence cache: results of the plugins that read nothing but the pod and one node, kept for equivalent pods. Of a
-//! thousand replicas, each evaluates only the nodes that have changed since the last.
+//! The equivalence cache. It keeps the results of the plugins that read only the pod and one node, and reuses them for equivalent pods.
+//! When a thousand replicas are scheduled, each evaluates only the nodes that have changed since the previous replica.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub type Scores = [i64; SCORES_LIMIT];
 pub struct EquivalenceCache {
     /// The cached equivalence classes, with the most recently used last.
     classes: Vec<EquivalenceClass>,
-    /// The temporary class of the current pod, if its results are not cached.
+    /// The temporary equivalence class of the pod that is being scheduled. It is used when that pod's results are not cached.
     once: Option<EquivalenceClass>,
 }
 
@@ -35,7 +35,8 @@ pub struct EquivalenceClass {
     args: Arc<Args>,
     /// The cached results, indexed by node ID. `None` if this class caches nothing.
     nodes: Option<Vec<CachedResult>>,
-    /// The reason why no node fit the pods of this equivalence class, with the cluster version for which it holds.
+    /// The reason why no node fit the pods of this equivalence class, preceded by the version number of the scheduler's cluster state for
+    /// which that result is valid.
     fit_error: Option<(u64, FitError)>,
 }
 
@@ -85,7 +86,8 @@ impl EquivalenceCache {
         self.classes.last_mut().expect("it is the last now")
     }
 
-    /// Returns a class that caches nothing, for a pod that names its nodes. Other pods name other nodes, so caching would gain nothing.
+    /// Returns a temporary equivalence class that caches no results, for a pod that is restricted to specific nodes by name. Similar pods
+    /// name different nodes, so caching would gain nothing.
     pub fn uncached(&mut self, pod: &Arc<PodInfo>, args: &Arc<Args>) -> &mut EquivalenceClass {
         self.once.insert(EquivalenceClass::new(pod, args, None))
     }

@@ -28,7 +28,7 @@ pub struct EventHandlers {
 }
 
 impl EventHandlers {
-    /// Starts all watches; the future completes when they have synced.
+    /// Starts all of the scheduler's watches. The returned future completes when they have synced.
     pub fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
         let mut handlers = Self {
             shared,

@@ -88,7 +88,8 @@ fn called_for<'a>(
     with_verb.filter(|(extender, _)| extender.is_interested(pod))
 }
 
-/// Whether extenders may reject nodes or victims for this pod. Such a result is not reused for other pods.
+/// Returns whether an extender may reject nodes or preemption victims for this pod. If so, the pod's scheduling result is not reused for
+/// other pods.
 pub fn may_reject(cycle: Cycle<'_>) -> bool {
     let mut filters = called_for(cycle.args, cycle.pod, |verbs| &verbs.filter);
     let mut reviewers = called_for(cycle.args, cycle.pod, |verbs| &verbs.preempt);
@@ -119,7 +120,7 @@ pub fn filter<'a>(
     Ok(all)
 }
 
-/// Adds the extenders' points to the `totals` of the nodes. An extender that fails gives none.
+/// Adds the extenders' scores for each node to the node's entry in `totals`. An extender that fails adds nothing.
 pub fn add_scores(cycle: Cycle<'_>, nodes: &[&NodeInfo], totals: &mut [i64]) {
     let calls = called_for(cycle.args, cycle.pod, |verbs| &verbs.prioritize).map(
         |(extender, verb)| async move {

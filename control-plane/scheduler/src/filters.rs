@@ -71,7 +71,8 @@ impl<'a> Filters<'a> {
         })
     }
 
-    /// The first filter that rejects the node; none if the pod fits. The node may be a trial copy.
+    /// Returns the rejection from the first filter that rejects `node`, or `None` if the pod fits. `node` may be a copy on which pods were
+    /// added or removed for a simulation.
     pub fn rejection(&self, node: &NodeInfo) -> Option<PluginRejection> {
         let rejected = |(by, check): &(&'static Filter, NodeFilter<'a>)| {
             let rejection = check(node).err()?;
@@ -91,7 +92,8 @@ impl<'a> Filters<'a> {
         self.local == self.rows.len() && self.only.is_none()
     }
 
-    /// Returns whether the node passes all filters that are not node-local.
+    /// Returns whether the node passes the filters that are not node-local, which are those that may read more than the pod and this one
+    /// node.
     pub fn others_pass(&self, node: &NodeInfo) -> bool {
         let mut rows = self.rows[self.local..].iter();
         rows.all(|(_, check)| check(node).is_ok())

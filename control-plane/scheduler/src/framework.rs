@@ -26,7 +26,8 @@ use crate::pod_info::PodInfo;
 /// The highest score that a plugin gives a node before weighting.
 pub const MAX_SCORE: i64 = 100;
 
-/// Returns whether the cluster's version has a change that Kubernetes made in `version` without a feature gate.
+/// Returns whether the cluster's Kubernetes version is `version` or later. It selects behaviour that upstream changed in `version` without
+/// a feature gate.
 pub fn since(version: features::KubernetesVersion) -> bool {
     features::current().version() >= version
 }
@@ -36,7 +37,7 @@ pub fn since(version: features::KubernetesVersion) -> bool {
 pub struct Cycle<'a> {
     pub pod: &'a Arc<PodInfo>,
     pub cluster: &'a Cluster,
-    /// The settings of the pod's profile.
+    /// The plugin arguments of the pod's scheduling profile.
     pub args: &'a Args,
 }
 
@@ -53,7 +54,7 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    /// Upstream's `Unschedulable`: removing pods from the node may help.
+    /// Creates a rejection with upstream's status `Unschedulable`, which means that preempting pods on the node may make the pod fit.
     pub fn unschedulable(reason: impl Into<Reason>) -> Self {
         Self {
             reasons: vec![reason.into()],
@@ -61,7 +62,7 @@ impl Rejection {
         }
     }
 
-    /// Upstream's `UnschedulableAndUnresolvable`: preemption cannot help.
+    /// Creates a rejection that preemption cannot resolve, like upstream's `UnschedulableAndUnresolvable`.
     pub fn unresolvable(reason: impl Into<Reason>) -> Self {
         Self {
             reasons: vec![reason.into()],
@@ -70,7 +71,8 @@ impl Rejection {
     }
 }
 
-/// A prepared filter that checks one node, which may be a trial copy: see [`NodeInfo::changes`].
+/// A filter, prepared for one pod, that checks one node. The node may be a copy with pods hypothetically added or removed; see
+/// [`NodeInfo::changes`].
 pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Rejection> + 'a>;
 /// A prepared Score plugin, which gives one node a raw score.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
@@ -141,7 +143,8 @@ pub enum Normalize {
     LowestIsBest,
     /// The scores are scaled so that the lowest becomes 0 and the highest the maximum.
     Spread,
-    /// The lowest score becomes the maximum, and the highest becomes `lowest / highest` of the maximum. A negative score becomes 0.
+    /// Lower raw scores are better. The lowest raw score is mapped to the maximum score, and the highest to `lowest / highest` of the
+    /// maximum. A negative raw score becomes 0.
     FewestIsBest,
 }
 
@@ -157,7 +160,7 @@ pub struct Score {
 /// The clients and settings that a [`Task`] may use.
 #[derive(Clone)]
 pub struct Handle {
-    /// The settings of the pod's profile.
+    /// The plugin arguments of the pod's scheduling profile.
     pub args: Arc<Args>,
     pub client: Client,
     pub informers: Informers,
@@ -186,18 +189,18 @@ pub enum TaskError {
 pub type Reservation =
     fn(&mut Cluster, &Args, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
 
-/// A Reserve plugin, as an entry in the table of reservations.
+/// A Reserve plugin: its name, and the functions that make and undo its reservation for a pod.
 pub struct Reserve {
     pub name: &'static str,
-    /// Records that the pod, just counted on the node, will be bound there. The task, if any, is awaited before the
-    /// binding is written; when it fails, the pod is not bound.
+    /// Records that the pod, which the scheduler has just assumed on the node, will be bound there. If the function returns a task, that
+    /// task is awaited before the binding is written. If the task fails, the pod is not bound.
     pub reserve: Reservation,
     /// Undoes the reservation, because the pod will not be bound to the node. It is also called if `reserve` failed or never ran, and if
     /// another pod with the same name has appeared since.
     pub unreserve: fn(&mut Cluster, &PodInfo, &str),
 }
 
-/// The result of preemption or deallocation.
+/// The result of a PostFilter plugin, which tries to make an unschedulable pod fit by preempting pods or by deallocating a ResourceClaim.
 #[derive(Default)]
 pub struct PostFilterResult {
     /// The text appended to the reasons in the failure message. It may be empty.

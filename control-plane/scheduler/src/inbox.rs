@@ -6,17 +6,19 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The number of queued changes above which senders apply them themselves if the state is free. Each change holds parsed objects.
+/// The queue length above which a sender applies the queued changes itself, if no other thread has locked the state. This bounds memory,
+/// since each change holds parsed objects.
 const BACKLOG: usize = 1024;
 
 type Update<S> = Box<dyn FnOnce(&mut S) + Send>;
 
-/// State that one thread owns, with a queue of the changes that other threads have sent for it, in the order of sending.
+/// State that is owned by one thread, together with a queue of changes to it. Other threads send the changes, and the queue keeps them in
+/// the order of sending.
 pub struct Inbox<S> {
     state: Mutex<S>,
     mail: Mutex<Mail<S>>,
     arrived: Condvar,
-    /// Notified when a change is sent, like `arrived`, but for an owner that is also awaiting a future.
+    /// Notified when a change is sent. It has the same purpose as `arrived`, but is used while the state's owner is also awaiting a future.
     sent: Notify,
     /// Notified when the owner takes the state to work on it.
     taken: Notify,
@@ -24,7 +26,8 @@ pub struct Inbox<S> {
 
 struct Mail<S> {
     updates: Vec<Update<S>>,
-    /// Whether a change was sent since the owner last waited, even if its sender has already applied it.
+    /// Whether any update was sent since the thread that owns the state last waited for updates. It stays true even if the sender has
+    /// already applied the update itself.
     is_new: bool,
 }
 
@@ -42,7 +45,7 @@ impl<S> Inbox<S> {
         }
     }
 
-    /// Queues a change. It does not wait for the owner.
+    /// Queues an update of the state. It never waits for the thread that holds the state.
     pub fn send(&self, update: impl FnOnce(&mut S) + Send + 'static) {
         let mut mail = self.mail.lock();
         mail.updates.push(Box::new(update));
@@ -56,7 +59,7 @@ impl<S> Inbox<S> {
         }
     }
 
-    /// Locks the state for its owner, after applying all changes that were sent before.
+    /// Locks the state, applies all changes that were sent to the inbox before this call, and returns the guard.
     pub fn current(&self) -> MutexGuard<'_, S> {
         let mut state = self.state.lock();
         self.apply(&mut state);
@@ -64,15 +67,16 @@ impl<S> Inbox<S> {
         state
     }
 
-    /// Wakes the owner. The returned future completes at the owner's next call of [`current`](Self::current), even if others apply changes
-    /// before then.
+    /// Wakes the thread that owns the state. The returned future completes when that thread next calls [`current`](Self::current), and not
+    /// earlier, even if other threads apply changes before then.
     pub fn ping(&self) -> impl Future<Output = ()> {
         let taken = self.taken.notified();
         self.send(|_| {});
         taken
     }
 
-    /// Applies changes for the owner as they are sent, until `future` completes. `observe` sees the state after each batch.
+    /// Applies queued changes to the state as they arrive until `future` completes, and returns the future's output. It is called by the
+    /// thread that owns the state. `observe` is called with the state after each batch of changes.
     pub async fn apply_until<T>(&self, future: impl Future<Output = T>, observe: impl Fn(&S)) -> T {
         let mut future = pin!(future);
         loop {

@@ -22,7 +22,7 @@ const GROUPS_LIMIT: usize = 1024;
 pub struct Group {
     /// The namespaces and selectors that a pod must all match. There is at least one.
     pub terms: Vec<(Scope, Selector)>,
-    /// Whether pods that are being deleted count.
+    /// Whether terminating pods are included in the group.
     pub with_terminating: bool,
 }
 
@@ -46,9 +46,10 @@ impl Selects for Group {
 pub struct Indexes {
     pub topologies: HashMap<String, Arc<Topology>>,
     pub groups: Selections<Group>,
-    /// Required anti-affinity of the pods on nodes.
+    /// The required anti-affinity terms of the pods that are already placed on nodes.
     pub anti_affinity: Selections<Term>,
-    /// The affinity terms of the pods on nodes that affect scoring: all but required anti-affinity.
+    /// The affinity terms that affect scoring, from the pods that are assigned to nodes. These are all their terms except required
+    /// anti-affinity.
     pub weighted_terms: Selections<WeightedTerm>,
 }
 

@@ -61,7 +61,8 @@ impl NodeInfo {
         }
     }
 
-    /// Returns the pods added to or removed from a trial copy. Filters that count pods across the cluster adjust their counts by them.
+    /// Returns the pods that were added (1) to or removed (-1) from this copy of a node since [`Self::trial`] made it. Filters that count
+    /// pods across the cluster adjust their counts accordingly.
     pub fn changes(&self) -> &[(i64, Arc<PodInfo>)] {
         self.changes.as_deref().unwrap_or_default()
     }

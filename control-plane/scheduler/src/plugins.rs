@@ -24,7 +24,8 @@ use crate::cluster_events::ClusterEvents;
 use crate::framework::{Filter, Normalize, PostFilter, PreEnqueue, Reserve, Score};
 use crate::preemption;
 
-/// The queueing hints of plugins that also consider the pods on other nodes.
+/// The cluster events that requeue a pod that was rejected by a plugin which also considers the pods on other nodes, such as inter-pod
+/// affinity.
 const POD_AFFINITY_EVENTS: ClusterEvents = ClusterEvents::NODE_LABELS
     .or(ClusterEvents::NODE_TAINTS)
     .or(ClusterEvents::POD_DELETED)
@@ -37,7 +38,7 @@ pub static PRE_ENQUEUES: &[PreEnqueue] = &[PreEnqueue {
     admits: dynamic_resources::pre_enqueue,
 }];
 
-/// Filters, cheapest first: the first that rejects a node names the reason.
+/// The Filter plugins, cheapest first. The first plugin that rejects a node supplies the reason for the rejection.
 pub static FILTERS: &[Filter] = &[
     Filter {
         name: "NodeUnschedulable",

@@ -54,7 +54,7 @@ pub struct PodInfo {
     /// The pod's affinity and anti-affinity terms that affect the scores of other pods, with their weights.
     pub weighted_terms: Vec<WeightedTerm>,
     pub spread: Vec<Constraint>,
-    /// The time when the pod started on its node. It is set after the other fields, which it does not affect.
+    /// The time when the pod started on its node. It can be set after the `PodInfo` is built, because no other field depends on it.
     pub started: OnceLock<Timestamp>,
     /// Whether the pod was chosen as a preemption victim and its deletion is in progress.
     pub chosen_as_victim: AtomicBool,
@@ -65,7 +65,8 @@ impl PodInfo {
         Self::with_labels(pod, None)
     }
 
-    /// Builds the info of a bound pod. It shares the informer's `labels` if they are the pod's own.
+    /// Builds the `PodInfo` of a pod that is bound to a node. `labels` is the informer's shared copy of the labels, which is reused if it
+    /// equals the pod's labels.
     pub fn assigned(pod: &Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
         Self {
             pod: volumes_only(pod),

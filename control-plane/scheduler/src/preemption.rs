@@ -1,5 +1,5 @@
-//! Preemption (DefaultPreemption): a pod that fits nowhere may evict pods of lower priority. Everything here is pure
-//! except for the calls of extenders, and the eviction at its end.
+//! Preemption (DefaultPreemption): a pod that fits on no node may evict pods of lower priority. This module does no I/O, except for the
+//! calls to extenders and the final eviction.
 //!
 //! Upstream: `pkg/scheduler/framework/preemption`.
 
@@ -64,7 +64,7 @@ fn placement_message(best: &Candidate<'_>) -> String {
     )
 }
 
-/// Why the pod may not preempt others, or not yet.
+/// Returns the reason why the pod may not preempt other pods now, or `None` if it may.
 fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static str> {
     let policy = cycle
         .pod

@@ -58,7 +58,8 @@ impl Profiles {
         self.0.values()
     }
 
-    /// The profile for pods that name this scheduler.
+    /// Returns the scheduling profile for pods with this `schedulerName`, if there is one. A `scheduler_name` of `None` stands for the
+    /// default scheduler.
     pub fn get(&self, scheduler_name: Option<&str>) -> Option<&Arc<Profile>> {
         self.0.get(scheduler_name.unwrap_or(DEFAULT_NAME))
     }

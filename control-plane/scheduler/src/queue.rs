@@ -1,7 +1,7 @@
 //! The scheduling queue. Ready pods are ordered by priority and age, and failed pods wait until something changes or time passes.
 //!
-//! Pure: the time is passed in. An unschedulable pod waits for an event that one of the rejecting plugins registered. It then also waits
-//! for its backoff (1 s, doubling to 10 s), unless no other pod is ready.
+//! It does no I/O and reads no clock: the caller passes the time in. An unschedulable pod waits for an event that one of the rejecting
+//! plugins registered. It then also waits for its backoff (1 s, doubling to 10 s), unless no other pod is ready.
 //!
 //! Upstream: `pkg/scheduler/backend/queue`.
 
@@ -19,7 +19,7 @@ use crate::pod_info::PodInfo;
 
 /// The time after which an unschedulable pod is retried even if no event has woken it.
 const MAX_IN_UNSCHEDULABLE_PODS: Duration = Duration::from_secs(300);
-/// The minimum interval between two attempts for pods whose backoff has not ended yet.
+/// The minimum interval between two scheduling attempts that are made early, for pods whose backoff has not ended yet.
 const EARLY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The backoff settings for pods whose scheduling attempt failed.
@@ -62,9 +62,10 @@ pub struct Waiting {
 #[derive(Debug)]
 enum SubQueue {
     Ready(Order),
-    /// An event has woken the pod. It is ready when its backoff ends at this time, or earlier if no other pod is ready.
+    /// A cluster event may have made the pod schedulable. The pod can be retried when its backoff ends at this time, or earlier if no other
+    /// pod is ready to be scheduled.
     Woken(Instant),
-    /// The pod's attempt failed with an error unrelated to the cluster's state. It is ready at this time.
+    /// The pod's scheduling attempt failed with an error unrelated to the cluster's state. The pod may be tried again at the given time.
     Failed(Instant),
     Asleep {
         events: ClusterEvents,
@@ -157,7 +158,7 @@ impl Queue {
         self.take(key);
     }
 
-    /// The next pod to try, if one is ready.
+    /// Removes and returns the next pod to schedule, or `None` if no pod is ready for an attempt.
     pub fn pop(&mut self, now: Instant) -> Option<Waiting> {
         self.release_due(now);
         let next = self.ready.first().map(|(_, key)| key.clone());
@@ -168,7 +169,8 @@ impl Queue {
         Some(waiting)
     }
 
-    /// Puts the ready pods of a namespace behind the other ready pods of their priority, in the order that they have.
+    /// Moves the namespace's pods that are ready for scheduling behind all other ready pods of the same priority. The moved pods keep their
+    /// order among themselves.
     pub fn move_back(&mut self, namespace: &str, now: Instant) {
         self.release_due(now);
         let is_own = |(_, key): &(Order, ObjectKey)| key.namespace == namespace;
@@ -190,8 +192,8 @@ impl Queue {
         }
     }
 
-    /// Returns a woken pod before its backoff ends, for when no pod is ready. This is rate-limited, so that such pods do not keep the
-    /// scheduler busy.
+    /// Returns a pod that a cluster event has requeued but whose backoff has not ended yet. It is used when no other pod is ready to be
+    /// scheduled. It is rate-limited, so that such pods do not keep the scheduler busy.
     fn early(&mut self, now: Instant) -> Option<ObjectKey> {
         if self.last_early.is_some_and(|last| now < last + EARLY_PAUSE) {
             return None;
@@ -209,7 +211,7 @@ impl Queue {
         timer.into_iter().chain(early).min()
     }
 
-    /// Requeues a pod that fit on no node, to wait for one of `events`.
+    /// Requeues a pod that did not fit on any node. The pod then waits for one of `events`.
     pub fn unschedulable(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
         waiting.since = now;
         let sub_queue = SubQueue::Asleep {
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn woken_pods_wait_for_their_backoff_while_others_are_ready() {
+    fn woken_pods_in_backoff_yield_to_ready_pods_and_are_tried_early_at_a_limited_rate() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |milliseconds| now + Duration::from_millis(milliseconds);
         for name in ["a", "b", "c"] {
@@ -464,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn namespace_with_slow_decisions_lets_other_namespaces_go_first() {
+    fn pods_of_a_namespace_that_is_slow_to_schedule_are_queued_behind_other_namespaces() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         for (namespace, name) in [("slow", "b"), ("slow", "a"), ("other", "c")] {
             let pod = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});

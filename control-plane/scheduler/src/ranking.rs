@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raw_scores_are_normalized() {
+    fn raw_plugin_scores_are_normalized_to_the_range_0_to_100() {
         let check = |how: Normalize, scores: &[i64], expect: &[i64]| {
             let mut scores = scores.to_vec();
             normalize(&how, &mut scores);

@@ -175,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn scoring_counts_containers_without_requests() {
+    fn scoring_assumes_a_default_cpu_request_for_containers_without_requests() {
         let pod = pod(json!({"spec": {"containers": [{"name": "c"}]}}));
         assert_eq!(pod_requests(&pod).cpu_milli, 0);
         assert_eq!(pod_non_zero_requests(&pod).cpu_milli, 100);
     }
 
     #[test]
-    fn a_pod_that_is_resized_counts_with_the_larger_size() {
+    fn pod_that_is_being_resized_counts_with_the_larger_of_its_old_and_new_requests() {
         let of = |asked: &str, held: &str, allocated: &str, reason: &str| {
             let cpu = |amount: &str| json!({"cpu": amount});
             let status = json!({"name": "c", "image": "i", "imageID": "", "ready": true, "restartCount": 0,

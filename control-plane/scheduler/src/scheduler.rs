@@ -49,7 +49,7 @@ pub struct Shared {
     panics: Panics,
     /// The lengths of the queues as the loop last saw them.
     pub pending: Mutex<[(&'static str, usize); 4]>,
-    /// The handle for the scheduler's own work, outside any profile.
+    /// The clients and settings for the scheduler's own work, which belongs to no scheduling profile.
     pub handle: Handle,
     /// The handle of each profile, by scheduler name.
     pub by_profile: HashMap<&'static str, Handle>,
@@ -176,7 +176,7 @@ impl Shared {
         });
     }
 
-    /// Runs the loop on a thread of its own, until the term ends or the thread does.
+    /// Runs the scheduling loop on a dedicated thread, until this master's leadership term ends or the thread exits.
     async fn run_thread(self: &Arc<Self>, progress: &Check) {
         let (running, mut ended) = oneshot::channel::<()>();
         let (shared, runtime) = (self.clone(), tokio::runtime::Handle::current());
@@ -199,7 +199,7 @@ impl Shared {
         progress.pass();
     }
 
-    /// Completes when the loop is ready for a decision.
+    /// Completes when the scheduling loop is free to make its next decision.
     async fn ping(&self) -> Result<(), Infallible> {
         self.state.ping().await;
         Ok(())

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 use crate::selector::Selector;
 use crate::topology::{NodeId, Topology};
 
-/// Pods per node; nodes without any are absent.
+/// The number of pods on each node. Nodes without such pods have no entry.
 #[derive(Clone, Debug, Default)]
 pub struct Counts(HashMap<NodeId, i64>);
 
@@ -64,7 +64,8 @@ pub struct Selections<K> {
     free: Vec<usize>,
     /// The indexes of the entries, by the key and value of a label that their selector requires.
     by_label: HashMap<String, HashMap<String, Vec<usize>>>,
-    /// The indexes of the entries whose selector requires no single label value.
+    /// The indexes of the entries that are not in `by_label`, because their selector does not require any label to have one particular
+    /// value.
     others: Vec<usize>,
     clock: u64,
 }
@@ -148,7 +149,8 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Adds `by` to the node's pod count of each selection that `selects` accepts for a pod with these labels.
+    /// Adds `by` to the pod count of `node` in each selection that selects a pod with these labels. `selects` is called with a selection's
+    /// key, and returns whether it selects the pod.
     pub fn add_selected(
         &mut self,
         labels: &Labels,
@@ -164,7 +166,8 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// The selections that may select a pod with these labels.
+    /// Returns the selectors that may match a pod with these labels, each with its number of matching pods per node. They come from the
+    /// label index, so the caller must still evaluate them.
     pub fn candidates(&self, labels: &Labels) -> impl Iterator<Item = (&K, &Arc<Counts>)> {
         let entries = self.near(labels).filter_map(|at| self.entries[at].as_ref());
         entries.map(|entry| (&entry.key, &entry.counts))

@@ -31,7 +31,8 @@ pub struct State {
     equivalence_cache: EquivalenceCache,
     /// The position at which the next search begins, which rotates the order in which nodes are evaluated.
     start: usize,
-    /// The namespace of the last pod, if its decision was slow.
+    /// The namespace of the pod that was scheduled last, if its scheduling cycle was slow. The pods of that namespace are then moved back
+    /// in the queue.
     slow_namespace: Option<String>,
 }
 
@@ -57,7 +58,7 @@ impl State {
         state
     }
 
-    /// The profile for the pod; none if another scheduler is responsible.
+    /// Returns the scheduler profile that the pod's `schedulerName` selects, or `None` if another scheduler is responsible for the pod.
     pub fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         let name = pod.spec().and_then(|s| s.scheduler_name.as_deref());
         self.profiles.get(name)

@@ -1,8 +1,8 @@
 //! The scheduler's state about volumes, which the volume plugins query.
 //!
-//! Pure: claims, volumes, classes and the drivers' reports about nodes come from informers, and are combined with the bindings assumed for
-//! pods that are about to be bound. Everything is indexed so that evaluating one node costs the same in a cluster of five nodes as in one
-//! of five thousand.
+//! This module does no I/O. Claims, volumes, classes and the drivers' reports about nodes come from informers, and are combined with the
+//! bindings assumed for pods that are about to be bound. Everything is indexed so that evaluating one node costs the same in a cluster of
+//! five nodes as in one of five thousand.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
@@ -60,8 +60,8 @@ impl Storage {
         self.in_use.add(claims_of(&pod.pod), node);
     }
 
-    /// Removes the pod's use of its claims on the node, and its assumed bindings. It is also called before a newly bound pod is added
-    /// again.
+    /// Removes the pod's use of its claims on the node, and the volume bindings that were assumed for it. It is also called when a pod has
+    /// been bound, just before that pod is added again.
     pub fn remove(&mut self, pod: &PodInfo, node: &str) {
         self.in_use.remove(claims_of(&pod.pod), node);
         self.reserved.release(&pod.key);
@@ -79,8 +79,8 @@ impl Storage {
         self.classes.get(name).map(AsRef::as_ref)
     }
 
-    /// Assumes the bindings found for the pod's claims on the node, so that no other pod gets those volumes. The result is notified
-    /// whenever the claims, the node or the pod change.
+    /// Reserves the bindings in `found` for the pod's claims on the node, so that no other pod gets those volumes. Returns a `Notify` that
+    /// is signaled whenever the claims, the node or the pod change.
     pub fn assume(
         &mut self,
         pod: &ObjectKey,

@@ -13,19 +13,19 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// The node's domain, if it has the label.
+    /// Returns the number of the node's topology domain, or `None` if the node lacks this topology's label.
     pub fn domain(&self, node: NodeId) -> Option<usize> {
         let domain = self.of_node.get(node as usize).copied().flatten()?;
         Some(domain as usize)
     }
 
-    /// The nodes that have the label, with their domains.
+    /// Returns the nodes that have this topology's label, each with the index of its topology domain.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, usize)> {
         let domains = (0..).zip(&self.of_node);
         domains.filter_map(|(node, domain)| Some((node, (*domain)? as usize)))
     }
 
-    /// The number of domains; some may be empty.
+    /// Returns the number of topology domains, including any that are empty.
     pub fn len(&self) -> usize {
         self.numbers.len()
     }

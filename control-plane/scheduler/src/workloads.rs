@@ -1,5 +1,5 @@
-//! The selectors of Services and of pod owners, which say which pods belong together. Pods without spread constraints of their own are
-//! spread by them.
+//! Tracks the selectors of Services and of pod owners, which say which pods belong together. The default topology spread constraints use
+//! these selectors for pods that have no constraints of their own.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/helper/spread.go`.
 
@@ -16,7 +16,7 @@ use crate::event_handlers::EventHandlers;
 use crate::pod_info::PodInfo;
 use crate::selector::Selector;
 
-/// Selectors of Services by namespace and name, and of owners by uid.
+/// The pod selectors of Services, keyed by namespace and name, and those of the controllers that own pods, keyed by uid.
 #[derive(Debug, Default)]
 pub struct Workloads {
     services: HashMap<ObjectKey, Labels>,
@@ -65,8 +65,8 @@ fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
 }
 
-/// Returns whether a change can affect an owner's selector. It filters out status updates, which are frequent while selectors hardly ever
-/// change.
+/// Returns whether a change to a workload may have changed its pod selector. It returns false for status updates, which are frequent,
+/// whereas selectors hardly ever change.
 fn is_new<K: Kind>(change: &Change<K>) -> bool {
     match change {
         Change::Applied {

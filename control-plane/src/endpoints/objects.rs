@@ -1,6 +1,6 @@
-//! Builds the Endpoints and EndpointSlices of the masters. Pure: it must not know who writes them.
+//! Builds the Endpoints and EndpointSlices of the masters. This module does no I/O, and must not depend on who writes the objects.
 //!
-//! A subset of Endpoints and an EndpointSlice each have one list of ports, so masters on different ports need several. The slice
+//! A subset of Endpoints and an EndpointSlice each have one list of ports, so masters on different ports need several of them. The slice
 //! `kubernetes` always exists, as Kubernetes clients expect, and keeps its port as long as any master uses that port. Additional slices are
 //! named after their ports.
 
@@ -17,7 +17,8 @@ use super::{NAME, NAMESPACE};
 
 const PORT: (&str, &str) = ("https", "TCP");
 const SERVICE: (&str, &str) = ("kubernetes.io/service-name", NAME);
-/// The label on the additional EndpointSlices, which are deleted when no master uses their port any more.
+/// The label that marks the additional EndpointSlices of the Service `kubernetes`. Such a slice is deleted when no master uses its port any
+/// more.
 const MANAGED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "xebec");
 
 pub(super) fn metadata(name: String, labels: &[(&str, &str)]) -> ObjectMeta {

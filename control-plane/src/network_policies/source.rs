@@ -48,7 +48,7 @@ impl Source {
         &self.state
     }
 
-    /// Waits until there is something to drain. Cancel-safe.
+    /// Waits until a watch event is pending for [`Self::drain`]. It is cancel-safe.
     pub(super) async fn ready(&mut self) {
         if self.next.is_none() {
             self.next = self.watches.next().await;

@@ -12,7 +12,7 @@ use crate::go::printed;
 use crate::json_path::JsonPath;
 use crate::props::Props;
 
-/// One column's heading, as it stands in a `Table`.
+/// The definition of one column, as it appears in the `columnDefinitions` of a `Table`.
 #[derive(Debug, Clone, Serialize)]
 pub struct PrinterColumn {
     pub name: Box<str>,
@@ -98,7 +98,8 @@ impl Columns {
         &self.headings
     }
 
-    /// The cells of an object in this version, one per heading; null where it has no such value.
+    /// Returns the table cells of an object for this CRD version, one for each column. A cell is null if the object has no value for its
+    /// column.
     pub fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let mut cells = Vec::with_capacity(self.headings.len());
         cells.push(object.name().into());

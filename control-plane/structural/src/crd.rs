@@ -53,7 +53,8 @@ impl Names {
 /// The strategy by which custom resources are converted between versions.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Conversion {
-    /// Only `apiVersion` changes. The result goes through [`Schema::fit`] of the other version.
+    /// The conversion strategy `None`: only `apiVersion` changes. [`Schema::fit`] then prunes the fields that the target version does not
+    /// have.
     None,
     /// A webhook converts the objects. The value is `spec.conversion.webhook` as it is stored.
     Webhook(Arc<Value>),

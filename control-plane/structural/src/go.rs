@@ -18,7 +18,7 @@ pub(crate) fn float_text(number: f64) -> String {
     format!("{digits}e{sign}{exponent:0>2}")
 }
 
-/// JSON with sorted fields, as Go writes maps.
+/// Serializes `value` as JSON with the keys of all objects sorted, as Go's encoder writes maps.
 pub(crate) fn sorted_json(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();

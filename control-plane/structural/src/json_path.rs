@@ -1,6 +1,6 @@
-//! Paths into JSON as printer columns have them: the JSONPath of kubectl, without its templates.
+//! Parses and evaluates the JSONPath expressions of printer columns. The syntax is kubectl's JSONPath without its templates.
 //!
-//! `.status.conditions[?(@.type=="Ready")].status`, `.spec.ports[*].port`, `.metadata.labels.example\.org/name`
+//! Examples: `.status.conditions[?(@.type=="Ready")].status`, `.spec.ports[*].port`, `.metadata.labels.example\.org/name`
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/jsonpath`.
 
@@ -138,7 +138,7 @@ impl Step {
         Ok(found)
     }
 
-    /// The indices that a slice takes of a list.
+    /// Returns the indices that this JSONPath slice step selects in a list with `length` elements.
     fn indices(&self, length: i64) -> Result<impl Iterator<Item = usize> + use<>, NotApplicable> {
         let Step::Slice {
             from,

@@ -221,7 +221,8 @@ fn adapt(schema: &mut Value, dialect: Dialect) {
     }
 }
 
-/// Spells out the two types of `x-kubernetes-int-or-string`, for readers that do not know that extension.
+/// Adds an explicit `anyOf` of integer and string to a schema that has `x-kubernetes-int-or-string`, for clients that do not know that
+/// extension.
 fn state_either(map: &mut Map<String, Value>) {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     if map.get(INT_OR_STRING) != Some(&Value::Bool(true)) || map.get("anyOf") == Some(&either) {

@@ -48,10 +48,11 @@ impl<'o> ConversionReview<'o> {
         })
     }
 
-    /// The converted objects, in the order of those that were sent.
+    /// Validates the conversion webhook's reply, and returns the converted objects in the order in which the originals were sent.
     ///
     /// # Errors
-    /// Upstream's message about a malformed response, or about one of the objects.
+    ///
+    /// Fails with upstream's message if the reply is malformed or one of the objects is invalid.
     pub fn read(&self, mut reply: Value) -> Result<Vec<Value>, String> {
         self.check(&reply)
             .map_err(|why| format!("{} failed: {why}", self.name()))?;

@@ -42,7 +42,8 @@ fn unexpected(steps: &[&str], value: &Value, expected: &str) -> String {
     format!(".{path} accessor error: {shown} is of the type {found}, expected {expected}")
 }
 
-/// The value at a path.
+/// Returns the value at the path `steps` in `object`, or `None` if it is missing. Fails if the path leads through a value that is neither
+/// an object nor null.
 fn at<'v>(object: &'v Value, steps: &[&str]) -> Result<Option<&'v Value>, String> {
     let mut value = object;
     for (index, step) in steps.iter().enumerate() {
@@ -87,7 +88,7 @@ fn text_at<'v>(object: &'v Value, path: &str) -> Result<Option<&'v str>, String>
 }
 
 impl Scale {
-    /// Returns the field of the desired replica count, as field managers own it.
+    /// Returns a field set that holds only the field of the desired replica count, in the form in which `managedFields` records its owner.
     pub fn replicas_field(&self) -> FieldSet {
         FieldSet::of_fields(&[steps(&self.spec_replicas_path).as_slice()])
     }
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn object_without_a_replica_count_has_no_scale_but_can_be_given_one() {
+    fn scale_of_an_object_without_a_replica_count_cannot_be_read_but_can_be_set() {
         let mut object = json!({"metadata": {"name": "one"}});
         let status = scale().get(&object).expect_err("no replicas");
         let why =

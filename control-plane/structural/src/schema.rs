@@ -109,8 +109,8 @@ impl Schema {
         Ok(unknown)
     }
 
-    /// Prunes the fields that this version does not have from an object that comes from another version. It applies no defaults: the object
-    /// has those of the version in which a client wrote it, and of the version in which it is stored.
+    /// Prunes an object that comes from another API version: removes the fields that this version's schema does not have. It applies no
+    /// defaults, because the object already has the defaults of the version in which a client wrote it, and of the storage version.
     pub fn fit(&self, object: &mut Value) {
         // Nothing is rejected, hence nothing fails.
         let _ = complete::fit(object, self.node(), Malformed::Drop, false);

@@ -123,10 +123,11 @@ fn is_known_structural(object: &Value) -> bool {
 /// One name of a CRD: its field, the condition's reason if it conflicts, the requested value and the currently accepted value.
 type Name<'n> = (&'n str, &'static str, &'n str, &'n str);
 
-/// Why a name was not accepted: reason and message.
+/// The reason and the message of the condition that says why a CRD's name was not accepted.
 type Conflict = (&'static str, String);
 
-/// Copies the requested names that are free into `next`. Returns the conflict if any name is taken.
+/// Copies each name that the CRD `object` requests into the accepted names `next`, unless the name is in `taken`, the names of other CRDs.
+/// Returns a conflict if any requested name is taken.
 fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conflict> {
     let resources = |name: &str| {
         let short = |names: &Names| names.short_names.iter().any(|short| &**short == name);
@@ -225,7 +226,7 @@ fn copy_names(object: &Value, field: &str, accepted: &mut Value) {
     }
 }
 
-/// Marks a CRD whose deletion begins: the finalizer and the condition `Terminating`.
+/// Adds the cleanup finalizer and the condition `Terminating` to a CRD whose deletion begins.
 pub fn begin_termination(object: &mut Value, now: Timestamp) {
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     let message =
@@ -347,7 +348,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn after_valid_updates_the_structural_condition_matches_a_full_check(stored in any_spec(), updates in vec(any_spec(), 1..6)) {
+        fn non_structural_schema_condition_agrees_with_a_full_schema_check_after_each_update(stored in any_spec(), updates in vec(any_spec(), 1..6)) {
             let mut object = json!({"metadata": {"name": "widgets.example.org"}, "spec": stored});
             object["status"] = next_status(&object, [], NOW).expect("it has none");
             for spec in updates {

@@ -119,7 +119,8 @@ pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors
     validate_rest(object, Some(old), errors);
 }
 
-/// Validates the parts of a CRD that depend on more than its new `spec`, such as immutable fields.
+/// Validates the parts of a CRD that cannot be checked from its new `spec` alone: the immutable fields, which are compared with `old`, and
+/// the status.
 fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     if let Some(old) = old {
         let established = crate::crd::has_condition(old, "Established");

@@ -30,7 +30,7 @@ pub struct Version {
     pub has_status: bool,
     pub scale: Option<Scale>,
     pub columns: Columns,
-    /// Fields for field selectors, beside name and namespace.
+    /// The fields that field selectors may use, in addition to the name and the namespace.
     pub selectable_fields: Vec<SelectableField>,
 }
 
@@ -89,7 +89,8 @@ impl Version {
         self.check_rules(object, Some(old), errors)
     }
 
-    /// Returns what an update needs of the value at `path`, if the value is unchanged and was stored under this schema.
+    /// Returns how much of the stored value at `path` an update needs to parse: nothing, some parts, or all of it. It assumes that the
+    /// update does not change the value, and that the value was stored under this schema.
     pub fn need(&self, path: &[&str]) -> Need {
         let is_scaled = self.scale.as_ref().is_some_and(|scale| scale.reads(path));
         match self.schema.need(path) {
@@ -139,7 +140,8 @@ impl Version {
         }
     }
 
-    /// Evaluates `x-kubernetes-validations`, unless earlier errors make the object unfit for evaluation.
+    /// Evaluates the `x-kubernetes-validations` rules and adds violations to `errors`, unless earlier errors make the object unfit for
+    /// evaluation. Returns warnings for the rules that were already violated before the update.
     fn check_rules(
         &self,
         object: &Value,

@@ -108,7 +108,7 @@ fn nested_defaults(depth: usize) -> Value {
 }
 
 #[test]
-fn default_with_its_nested_defaults_may_not_exceed_the_request_size() {
+fn default_value_including_its_nested_defaults_may_not_exceed_the_request_size_limit() {
     assert_eq!(errors(&crd(nested_defaults(4))), Vec::<String>::new());
     let found = errors(&crd(nested_defaults(25)));
     let expected =
@@ -117,7 +117,7 @@ fn default_with_its_nested_defaults_may_not_exceed_the_request_size() {
 }
 
 #[test]
-fn defaults_never_make_an_object_larger_than_a_request() {
+fn defaulting_fails_if_it_would_make_an_object_exceed_the_request_size_limit() {
     let text = json!({"type": "string", "default": "x".repeat(1000)});
     let list = |items: Value| json!({"type": "array", "items": items});
     let with_text = json!({"type": "object", "properties": {"text": text}});
@@ -150,7 +150,7 @@ fn defaults_never_make_an_object_larger_than_a_request() {
 }
 
 #[test]
-fn patterns_of_a_crd_share_one_total_limit() {
+fn regular_expressions_of_a_crd_are_rejected_if_together_they_are_too_large() {
     let with = |count: usize, pattern: &dyn Fn(usize) -> String| {
         let field = |n: usize| {
             (

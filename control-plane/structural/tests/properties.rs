@@ -31,7 +31,7 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Structural schemas whose defaults are valid.
+/// Generates structural schemas whose defaults are valid.
 fn schemas() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(json!({"type": "string"})),
@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn an_empty_object_gets_valid_defaults(schema in schemas()) {
+    fn an_empty_object_passes_validation_after_defaults_are_applied(schema in schemas()) {
         let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
         let crd = Crd::new(&object);
         let version = crd.storage_version().expect("v1");

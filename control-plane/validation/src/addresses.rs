@@ -107,7 +107,8 @@ pub(super) fn ip_warning(path: &FieldPath<'_>, text: &str) -> Option<String> {
     })
 }
 
-/// Returns the error for an invalid CIDR in a legacy field, which once accepted any spelling.
+/// Returns the error message for an invalid CIDR in a legacy field, or `None` if the CIDR is valid. A legacy field is one that upstream
+/// used to validate leniently.
 fn cidr_error(text: &str) -> Option<&'static str> {
     let Some((address, network)) = parse_cidr(text) else {
         return Some(NO_NETWORK);

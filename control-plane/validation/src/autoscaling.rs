@@ -1,4 +1,4 @@
-//! Horizontal pod autoscalers, in their stored version v2.
+//! Validation of HorizontalPodAutoscalers, in their stored version `v2`.
 //!
 //! Upstream: `pkg/apis/autoscaling/validation`.
 
@@ -108,13 +108,13 @@ impl RestStrategy for HorizontalPodAutoscaler {
     }
 }
 
-/// The requirement on the group in the `apiVersion` of an autoscaler's object reference.
+/// Whether the `apiVersion` in an autoscaler's object reference must have an API group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Group {
     Needed,
     /// The group may be empty, which means the core group.
     MayBeEmpty,
-    /// The API version is not validated.
+    /// Any API version is accepted without validation.
     Any,
 }
 

@@ -88,7 +88,7 @@ fn instances<'v>(object: &'v Value, kind: &'v str) -> impl Iterator<Item = &'v V
     conditions.filter(move |condition| condition.text(&["type"]) == kind)
 }
 
-/// Resets the conditions of type `kind` to their old values, provided that their number has not changed.
+/// Resets the conditions of type `kind` to their values in `old`, provided that both objects have the same number of such conditions.
 fn keep_instances(object: &mut Value, old: &Value, kind: &str) {
     if instances(object, kind).count() != instances(old, kind).count() {
         return;
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn status_updates_can_neither_approve_nor_replace_the_certificate() {
+    fn status_update_can_neither_approve_a_request_nor_replace_its_certificate() {
         let now = Timestamp::UNIX_EPOCH;
         let errors = |mut new: Value, old: &Value| {
             CertificateSigningRequest.prepare_status_update(&mut new, old, now);

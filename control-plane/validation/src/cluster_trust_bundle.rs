@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn bundle_needs_distinct_ca_certificates_and_the_prefix_of_its_signer() {
+    fn trust_bundle_must_hold_distinct_ca_certificates_and_be_named_with_its_signers_prefix() {
         let ca = certificate(IsCa::Ca(BasicConstraints::Unconstrained));
         let with_header = ca.replacen("-----\n", "-----\nA: b\n\n", 1);
         let no_certificate = "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n";

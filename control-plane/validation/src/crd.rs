@@ -48,7 +48,7 @@ impl RestStrategy for CustomResourceDefinition {
     }
 }
 
-/// The rules of the custom resources of one version.
+/// The REST strategy (defaulting, validation and warnings) for the custom resources of one CRD version.
 impl RestStrategy for Version {
     fn prepare_create(&self, object: &mut Value) {
         // Clients cannot give it a status, but that may have a default.

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn csi_driver_with_token_requests_gets_a_warning_only_once() {
+    fn warning_about_csi_token_requests_is_given_on_create_but_not_on_an_unchanged_update() {
         let driver = stored(
             &CsiDriver,
             json!({"spec": {"tokenRequests": [{"audience": "a"}]}}),

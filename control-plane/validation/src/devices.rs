@@ -31,7 +31,8 @@ pub(super) use class::DeviceClass;
 pub(super) use slice::ResourceSlice;
 pub(super) use taint_rule::DeviceTaintRule;
 
-/// Validates each element of a list that may have at most `most` elements. For a longer list only its length is reported.
+/// Validates each element of a list with `check`, and returns `true`. If the list has more than `most` elements, it reports only that
+/// error, and returns `false`.
 fn each(
     list: &[Value],
     most: usize,

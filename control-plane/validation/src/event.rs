@@ -15,7 +15,8 @@ use super::checks::{Errors, invalid_each};
 const SHORT_LIMIT: usize = 128;
 const MESSAGE_LIMIT: usize = 1024;
 
-/// Fields that never change in `events.k8s.io`, with upstream's types.
+/// The fields of an event that are immutable in `events.k8s.io`. Each comes with a code for its upstream type, which determines how an
+/// error shows its value.
 const IMMUTABLE_FIELDS: [(&str, &str); 14] = [
     ("involvedObject", "core.ObjectReference"),
     ("reason", "s"),
@@ -32,8 +33,8 @@ const IMMUTABLE_FIELDS: [(&str, &str); 14] = [
     ("reportingController", "s"),
     ("reportingInstance", "s"),
 ];
-/// The name of the reporting controller's field in `events.k8s.io` and in storage. It is the only field that errors show by another name
-/// than it is stored by.
+/// The two names of the field that holds an event's reporting controller: its name in `events.k8s.io`, and its name in storage. It is the
+/// only field whose name in errors differs from its stored name.
 const REPORTER: (&str, &str) = ("reportingController", "reportingComponent");
 
 /// The REST strategy of events in the core group.
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_series_of_an_event_can_change_in_the_new_api() {
+    fn only_the_series_of_an_event_can_change_in_the_events_k8s_io_api() {
         let old = new_event();
         let mut event = new_event();
         event["series"] = json!({"count": 2, "lastObservedTime": "2024-01-02T03:04:05.000000Z"});

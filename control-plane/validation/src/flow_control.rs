@@ -1,4 +1,4 @@
-//! Validation shared by FlowSchemas and priority levels: fixed specs and conditions.
+//! Validation shared by FlowSchemas and priority levels: the unchangeable specs of mandatory objects, and status conditions.
 //!
 //! Upstream: `pkg/apis/flowcontrol/validation`.
 

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_is_latest_only_with_that_tag_or_without_a_version() {
+    fn image_counts_as_latest_only_if_it_is_tagged_latest_or_has_no_tag_or_digest() {
         let digest = format!("busybox@sha256:{}", "0a".repeat(32));
         let number = "0a".repeat(32);
         for (image, expected) in [

@@ -128,7 +128,7 @@ fn spec_defaults(spec: &mut Value) {
     fill(spec, "manualSelector", false);
 }
 
-/// Applies the defaults that a Job's spec also gets inside a CronJob.
+/// Applies those defaults of a Job's spec that also apply to the job template of a CronJob.
 pub(super) fn template_defaults(spec: &mut Value) {
     pod_defaults::template(spec, &["template"]);
     let rules = get_mut(spec, &["podFailurePolicy"]).into_iter();

@@ -37,7 +37,7 @@ pub(super) fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     (!is_same).then(|| "tls: private key does not match public key".to_owned())
 }
 
-/// Returns the first PEM block whose label `fits` accepts, or else the labels of all blocks as the error.
+/// Returns the first PEM block whose label is accepted by `fits`. If there is none, the error lists the labels of all blocks.
 fn find(pem: &[u8], fits: impl Fn(&str) -> bool) -> Result<Pem, Vec<String>> {
     let mut passed = Vec::new();
     for block in Pem::iter_from_buffer(pem).map_while(Result::ok) {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_pair_errors_match_those_of_go() {
+    fn key_pair_error_messages_match_those_of_go_crypto_tls() {
         let pair = || {
             let CertifiedKey { cert, signing_key } =
                 generate_simple_self_signed(vec!["a".to_owned()]).unwrap();

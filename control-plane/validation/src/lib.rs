@@ -179,7 +179,7 @@ pub trait RestStrategy: Send + Sync {
         Vec::new()
     }
 
-    /// The warning for every user of a deprecated kind.
+    /// Returns the warning that is sent to every client that uses this kind, if the kind is deprecated.
     fn deprecation(&self) -> Option<&str> {
         None
     }
@@ -209,7 +209,8 @@ fn only_new<R: RestStrategy + ?Sized>(
     errors.extend(found.iter().filter(|error| !known.contains(error)).cloned());
 }
 
-/// Decodes and defaults a stored object as the current version does, so that equal objects compare equal.
+/// Decodes a stored object and applies the defaults as this version of Xebec does for a new object, so that equivalent objects compare
+/// equal.
 fn decoded(object: &Value) -> Value {
     let schema = Schema::global();
     let version = object.api_version();
@@ -242,7 +243,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const RESOURCE: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
-/// Kinds with a strategy of their own.
+/// The kinds that have their own validation strategy. Each row holds the API group, the kind and the strategy.
 const TABLE: &[Row] = &[
     (CORE, "ConfigMap", &config_map::ConfigMap),
     (CORE, "Endpoints", &endpoints::Endpoints),
@@ -413,7 +414,7 @@ const TABLE: &[Row] = &[
     ),
 ];
 
-/// The strategy of a kind.
+/// Returns the REST strategy of a kind, or the default strategy if the kind has none of its own.
 pub fn strategy_for(group: &str, kind: &str) -> &'static dyn RestStrategy {
     TABLE
         .iter()
@@ -443,8 +444,8 @@ mod tests {
         }
     }
 
-    /// Checks that a PersistentVolumeClaim stored by an older version does not count as changed, although decoding adds a null that it
-    /// lacks.
+    /// Checks that an update does not treat a PersistentVolumeClaim that an older version stored as changed, although decoding adds a null
+    /// field that the stored object lacks.
     #[test]
     fn object_stored_in_an_older_form_does_not_count_as_changed() {
         let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});
@@ -460,7 +461,8 @@ mod tests {
         assert!(errors.is_empty(), "{errors:?}");
     }
 
-    /// Every internal type that error messages use exists. A misspelt type would silently be shown in its published form.
+    /// Checks that every type name passed to `as_internal` or `internal_diff` is one of upstream's internal API types. With a misspelt
+    /// name, an error message would silently show the value in its published form instead.
     #[test]
     fn error_messages_use_only_internal_types_that_exist() {
         let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];

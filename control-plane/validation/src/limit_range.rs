@@ -102,7 +102,7 @@ fn names(limit: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The names of all resources that a limit is about.
+/// Returns the names of all resources that the LimitRange item `limit` mentions. `kind` is the item's `type`.
 fn resources<'l>(limit: &'l Value, kind: &str) -> BTreeSet<&'l str> {
     let fields = FIELDS.iter().filter(|field| counts(kind, field));
     let maps = fields.filter_map(|field| limit.map(&[field]));

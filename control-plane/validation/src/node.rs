@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_cidr_wins_if_it_disagrees_with_pod_cidrs() {
+    fn singular_pod_cidr_field_overrides_a_conflicting_pod_cidrs_list() {
         for (spec, expected) in [
             (
                 json!({"podCIDR": "a"}),

@@ -27,7 +27,8 @@ pub(super) fn annotations(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// Parses the JSON of an annotation, and checks its type with `fits`. An empty annotation gives null.
+/// Parses the JSON of an annotation, and checks its type with `fits`. An empty annotation gives null. `go_type` is the name of the expected
+/// type in upstream's error message.
 fn parsed(text: &str, fits: fn(&Value) -> bool, go_type: &str) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(Value::Null);

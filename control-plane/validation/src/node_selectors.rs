@@ -65,7 +65,7 @@ pub(super) fn node_selector(
     }
 }
 
-/// Validates one term of a `NodeSelector`.
+/// Validates one term of a `NodeSelector`. With `any_values`, the values in its `matchExpressions` are not validated.
 pub(super) fn node_selector_term(
     term: &Value,
     any_values: bool,

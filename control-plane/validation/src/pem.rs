@@ -45,7 +45,7 @@ pub(super) fn blocks(text: &str) -> Vec<Block<'_>> {
     blocks
 }
 
-/// Returns the label of a line that begins or ends a block.
+/// Returns the label of a PEM boundary line that begins with `start` and ends with `-----`, or `None` for any other line.
 fn boundary<'t>(line: &'t str, start: &str) -> Option<&'t str> {
     line.trim_end().strip_prefix(start)?.strip_suffix("-----")
 }

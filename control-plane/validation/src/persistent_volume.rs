@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn persistent_volumes_are_validated() {
+    fn invalid_persistent_volume_specs_are_rejected() {
         for (change, expected) in [
             (json!({}), vec![]),
             (

@@ -191,7 +191,7 @@ fn fixed_spec(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Checks that a claim whose volume has got its attributes from a class does not unset that class.
+/// Checks that an update does not unset a claim's `volumeAttributesClassName` once a VolumeAttributesClass has been applied to its volume.
 fn keep_attributes_class(object: &Value, old: &Value, errors: &mut Errors) {
     const CLASS: [&str; 2] = ["spec", "volumeAttributesClassName"];
     let new = object.field(&CLASS);

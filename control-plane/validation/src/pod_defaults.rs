@@ -72,7 +72,8 @@ pub(super) fn pod(pod: &mut Value) {
     whole_pod(pod, Moment::Decoding);
 }
 
-/// Removes the annotations that once held init containers, so that readers of a pod do not find them twice.
+/// Removes the obsolete annotations in which init containers used to be declared, so that readers of a pod do not see its init containers
+/// twice.
 fn drop_old_annotations(holder: &mut Value) {
     let annotations = get_mut(holder, &["metadata", "annotations"]);
     let Some(annotations) = annotations.and_then(Value::as_object_mut) else {
@@ -85,22 +86,24 @@ fn drop_old_annotations(holder: &mut Value) {
     }
 }
 
-/// When pod-level resources get their defaults.
+/// The stage of a request at which defaults are applied to pod-level resources.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Moment {
     Decoding,
-    /// Defaults are applied on creation, after admission, which may add containers. This applies if the gate
-    /// `PodLevelResourcesFixDefaulting` is on.
+    /// Pod-level resources get their defaults when the pod is created, after admission, because admission may add containers. This is used
+    /// if the feature gate `PodLevelResourcesFixDefaulting` is on.
     Creation,
 }
 
-/// Defaults the pod-level resources of a new or resized pod whose containers are final, unless that was done when the pod was decoded.
+/// Sets the defaults of the pod-level resources of a new or resized pod. Call it once the pod's containers no longer change. It does
+/// nothing if the gate `PodLevelResourcesFixDefaulting` is off, because the defaults were then set when the pod was decoded.
 pub fn default_pod_level_resources(pod: &mut Value) {
     whole_pod(pod, Moment::Creation);
 }
 
-/// Defaults the pod-level resources, if `moment` is the stage at which the feature gates apply them. Missing requests are derived from the
-/// containers' requests and the pod's limits, and missing limits from the containers' limits.
+/// Applies the defaults of the pod-level resources. A feature gate decides at which stage of a write that happens, and the function does
+/// nothing if `moment` is another stage. Missing requests are derived from the containers' requests and the pod's limits, and missing
+/// limits from the containers' limits.
 fn whole_pod(pod: &mut Value, moment: Moment) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn with_the_fix_gate_pod_level_defaults_are_applied_at_creation_and_include_limits() {
+    fn fix_defaulting_gate_defaults_pod_level_requests_and_limits_only_at_creation() {
         features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
         let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
         let stated = json!({"requests": {"cpu": "3"}});

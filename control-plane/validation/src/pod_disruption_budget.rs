@@ -18,7 +18,8 @@ const COUNTS: [&str; 4] = [
     "expectedPods",
 ];
 const EVICTION_POLICIES: [&str; 2] = ["AlwaysAllow", "IfHealthyBudget"];
-/// The selector key that stood for all pods or no pods in an earlier API version. On its own it still selects no pods.
+/// The label selector key that an earlier API version of PodDisruptionBudget used to mean all pods or no pods. A selector that has only
+/// this key still selects no pods.
 const ALL_OR_NONE: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 
 pub(super) struct PodDisruptionBudget;
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn disruption_budgets_are_validated() {
+    fn disruption_budgets_with_conflicting_or_invalid_fields_are_rejected() {
         for (spec, expect) in [
             (json!({"maxUnavailable": "30%"}), ""),
             (

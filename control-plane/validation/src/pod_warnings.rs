@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn template_warnings_have_the_path_of_the_template() {
+    fn pod_template_warnings_start_with_the_field_path_of_the_template() {
         let object = json!({"metadata": {"annotations": {"security.alpha.kubernetes.io/sysctls": "x"}}, "spec": {}});
         assert_eq!(
             template(&object, &FieldPath::root("spec.template")),

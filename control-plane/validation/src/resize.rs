@@ -136,7 +136,8 @@ fn removed(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &
     }
 }
 
-/// Rejects a change of anything but cpu and memory.
+/// Reports an error with the message `detail` if a container's resources other than CPU and memory, or its `resizePolicy`, differ between
+/// `old` and `new`.
 fn others(new: &Value, old: &Value, detail: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let policy = |container: &Value| container.list(&["resizePolicy"]).to_vec();
     if rest_of_resources(new) != rest_of_resources(old) || policy(new) != policy(old) {

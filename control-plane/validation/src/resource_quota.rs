@@ -105,7 +105,8 @@ impl RestStrategy for ResourceQuota {
     }
 }
 
-/// Validates a list of amounts. An amount that the `old` quota already holds passes, so that one from an import blocks no update.
+/// Validates the map of resource amounts in `field`. An amount that the `old` quota already has is accepted, so that an invalid amount in
+/// an imported quota does not block updates.
 fn amounts(part: &Value, old: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child(field);
     for (name, value) in part.map(&[field]).into_iter().flatten() {
@@ -198,7 +199,8 @@ fn scope_selector(spec: &Value, selector: &Value, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// Validates the operator of a scope selector term. A scope without names can only be tested for existence.
+/// Validates the operator and values of a scope selector term. `is_nameless` is set for scopes that take no values, such as `Terminating`,
+/// which allow only the operator `Exists`.
 fn operator(term: &Value, is_nameless: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let (operator, values) = (term.text(&["operator"]), term.list(&["values"]));
     let location = path.child("operator");

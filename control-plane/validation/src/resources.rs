@@ -22,7 +22,8 @@ const COUNTED: [&str; 9] = [
     "services.loadbalancers",
     "services.nodeports",
 ];
-/// The quota resource for requested storage. Quotas can also limit the requests and limits of [`OF_CONTAINERS`].
+/// The name of the ResourceQuota resource that limits requested storage. Quotas can also limit the requests and limits of the resources in
+/// [`OF_CONTAINERS`].
 const REQUESTED_STORAGE: &str = "requests.storage";
 const HUGE_PAGES: &str = "hugepages-";
 const REQUESTS: &str = "requests.";

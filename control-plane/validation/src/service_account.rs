@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn mountable_secrets_annotation_causes_a_warning_only_once() {
+    fn mountable_secrets_annotation_causes_a_warning_only_when_it_is_first_set() {
         let object = json!({"metadata": {"annotations": {MOUNTABLE_SECRETS: "true"}}});
         assert_eq!(ServiceAccount.warnings(&object, None).len(), 1);
         assert!(ServiceAccount.warnings(&object, Some(&object)).is_empty());

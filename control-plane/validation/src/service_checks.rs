@@ -119,7 +119,7 @@ fn port<'s>(
     app_protocol(port, path, errors);
 }
 
-/// Validates a Service's session affinity. `path` is that of the affinity's configuration.
+/// Validates a Service's session affinity. `path` is the field path of `sessionAffinityConfig`.
 fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let config = spec.field(&["sessionAffinityConfig"]);
     match (spec.text(&["sessionAffinity"]), config) {

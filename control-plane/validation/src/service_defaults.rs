@@ -50,7 +50,8 @@ pub(super) fn spec_defaults(spec: &mut Value) {
     }
 }
 
-/// Defaults the `ipMode` of the load balancer's ingress points, so that packets arrive with its address as their destination.
+/// Defaults `ipMode` to `VIP` in each load balancer ingress entry that has an IP. In that mode, packets reach the node with the load
+/// balancer's address as their destination.
 pub(super) fn entry_modes(service: &mut Value) {
     if service_type(service) != "LoadBalancer" {
         return;

@@ -63,7 +63,7 @@ fn families(families: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates a list of cluster IPs. Returns whether each is an address, or `None` is the only entry.
+/// Validates a list of cluster IPs. Returns true if every entry is an IP address, or if the only entry is the string `"None"`.
 fn addresses(ips: &[Value], path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let mut are_right = true;
     for (i, text) in texts(ips).enumerate() {
@@ -105,7 +105,7 @@ fn fit_families(ips: &[Value], families: &[Value], path: &FieldPath<'_>, errors:
     }
 }
 
-/// Returns whether a Service has cluster IPs both before and after an update, and is not headless in both.
+/// Returns whether a Service has cluster IPs both before and after an update. Returns false if it is headless both before and after.
 fn keeps_addresses(service: &Value, old: &Value) -> bool {
     has_address(service) && has_address(old) && !(is_headless(service) && is_headless(old))
 }

@@ -57,7 +57,7 @@ const SERVICE: &[Limit] = &[(
     },
 )];
 
-/// Returns the path of a kind's limited spec, and the limits that apply to it.
+/// Returns the path to the part of a kind's objects whose size is limited, and the limits that apply to that part.
 fn limits_of(group: &str, kind: &str) -> (&'static [&'static str], &'static [Limit]) {
     match (group, kind) {
         ("", "Pod") => (&["spec"], POD),

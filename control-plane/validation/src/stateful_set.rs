@@ -237,8 +237,8 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Returns the spec with the template as its pods will have it: with a volume for every claim template, so that their mounts are valid, and
-/// without the host names that the set gives each pod.
+/// Returns the spec with its template changed to what the pods will get, for validation. A volume is added for every claim template, so
+/// that the mounts of these volumes are valid. `hostname` and `subdomain` are removed, because the StatefulSet sets them for each pod.
 fn as_pods_are_made(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims = spec.list(&["volumeClaimTemplates"]).iter();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_in_metadata_of_templates_are_reported_twice() {
+    fn invalid_pod_template_label_is_reported_twice_for_a_stateful_set() {
         let mut object = set(json!({}));
         object["spec"]["template"]["metadata"]["labels"]["c"] = "Not valid!".into();
         let errors = created(&StatefulSet, object);

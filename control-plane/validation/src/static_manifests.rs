@@ -23,7 +23,8 @@ pub fn reserved_name_error(group: &str, name: &str) -> Option<FieldError> {
         .then(|| FieldError::invalid(&FieldPath::root("metadata.name"), name, why))
 }
 
-/// Returns the warning for an object with a reserved name that was created while the feature gate was off.
+/// Returns a warning if an object's name is reserved for static admission manifests. Such an object can only have been created while the
+/// feature gate `ManifestBasedAdmissionControlConfig` was off.
 pub fn reserved_name_warning(group: &str, name: &str) -> Option<String> {
     why_reserved(group, name).map(|why| format!("metadata.name: {why}"))
 }

@@ -1,6 +1,7 @@
 //! The per-kind options of the write path, such as whether a PUT may create an object and whether a delete returns it.
 //!
-//! They are facts of Kubernetes, kept in one table. Behaviour that needs code is in a [`RestStrategy`](crate::RestStrategy).
+//! The options mirror upstream's behaviour, and are kept in one table. Behaviour that needs code is in a
+//! [`RestStrategy`](crate::RestStrategy).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 
@@ -11,7 +12,8 @@ use crate::subresources::METADATA;
 pub enum NameFormat {
     /// At most 253 characters of `[a-z0-9.-]`.
     DnsSubdomain,
-    /// A DNS subdomain, with the messages of upstream's newer checks. `generateName` is not validated then.
+    /// The name must be a DNS subdomain, and errors have the messages of upstream's newer checks. With this format, `generateName` is not
+    /// validated.
     LongName,
     /// At most 63 characters of `[a-z0-9-]`.
     DnsLabel,
@@ -26,7 +28,7 @@ pub enum NameFormat {
 pub enum GarbageCollectionPolicy {
     Background,
     Orphan,
-    /// The kind has no dependents: finalizers for them are never set.
+    /// Objects of this kind have no dependents, so the garbage collection finalizers are never set on them.
     Unsupported,
 }
 
@@ -39,7 +41,7 @@ pub enum GenerationPolicy {
     DesiredAndLabels,
     /// The generation always stays 1.
     Nothing,
-    /// The generation is unset on a new object, and counts changes to the desired state.
+    /// `metadata.generation` is unset on a new object, and is incremented by each change to the desired state.
     FromFirstChange,
 }
 
@@ -50,11 +52,11 @@ pub struct StrategyOptions {
     pub creates_on_update: bool,
     /// Whether a PUT without a resourceVersion replaces the stored object unconditionally.
     pub updates_unconditionally: bool,
-    /// A finished delete returns the object and not a `Status`.
+    /// Whether a completed delete returns the deleted object instead of a `Status`.
     pub returns_deleted: bool,
     pub names: NameFormat,
     pub dependents: GarbageCollectionPolicy,
-    /// Metadata that a write through `/status` leaves as it was.
+    /// The metadata fields that a write through `/status` cannot change.
     pub status_keeps: &'static [&'static str],
     /// Whether a create request may set the object's status.
     pub created_with_status: bool,

@@ -11,7 +11,7 @@ use super::checks::Errors;
 use super::values::get_mut;
 use super::{certificate_signing_request, ephemeral_containers, namespace, resize};
 
-/// All metadata that clients could change.
+/// The names of all metadata fields that clients can change in an update.
 pub(crate) const METADATA: &[&str] = &["annotations", "finalizers", "labels", "ownerReferences"];
 
 /// The wildcard in a field path that stands for every element of a list.
@@ -31,7 +31,7 @@ pub struct SubresourceUpdate {
     plural: &'static str,
     subresource: &'static str,
     fields: &'static [&'static [&'static str]],
-    /// The metadata fields that also keep their old values.
+    /// The metadata fields that an update through this subresource cannot change, so that they keep their old values.
     keeps: &'static [&'static str],
     pub strategy: &'static dyn SubresourceStrategy,
 }
@@ -146,7 +146,8 @@ impl SubresourceUpdate {
     }
 }
 
-/// Returns the old object with the metadata and the members `names` of the requested one, except for the metadata in `keeps`.
+/// Returns a copy of `old` in which `metadata` and the top-level fields `names` are taken from `requested`. The metadata fields listed in
+/// `keeps` keep their old values.
 pub fn with_members(mut requested: Value, old: &Value, names: &[&str], keeps: &[&str]) -> Value {
     let members = requested.map_mut(&[]);
     let mut object = Map::with_capacity(members.len());
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn subresource_update_keeps_the_fields_that_are_not_listed() {
+    fn subresource_update_changes_only_the_fields_that_belong_to_the_subresource() {
         let pod = |image: &str, cpu: &str, label: &str| {
             json!({"metadata": {"name": "p", "labels": {"a": label}}, "status": {"phase": label},
                 "spec": {"nodeName": label, "containers": [{"name": "c", "image": image, "resources": {"limits": {"cpu": cpu}}}]}})
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn subresource_update_matches_list_elements_by_their_order() {
+    fn resize_rejects_added_removed_or_reordered_containers() {
         let pod = |names: &[&str]| {
             let containers: Vec<Value> = names
                 .iter()

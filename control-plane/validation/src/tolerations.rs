@@ -36,7 +36,8 @@ pub(super) fn tolerations(list: &[Value], path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-/// Validates a toleration's value against its operator. Like upstream, it reports errors in either at the operator's field.
+/// Validates a toleration's value against its operator. As in upstream, an error in either the operator or the value is reported at the
+/// field `operator`.
 fn value(operator: &str, value: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("operator");
     match operator {

@@ -1,6 +1,6 @@
-//! Building blocks of defaulting: fill what is unset, walk lists.
+//! Helpers for defaulting, which fill unset fields and iterate over lists.
 //!
-//! As in Go's API types, an empty text or a zero counts as unset where upstream's default says so.
+//! As in upstream's Go types, an empty string or a zero counts as unset for the fields whose upstream defaulting treats it that way.
 
 use api_machinery::{ObjectExt, member_mut};
 use serde_json::{Map, Value};
@@ -16,7 +16,7 @@ pub(super) fn fill(object: &mut Value, field: &str, value: impl Into<Value>) {
     }
 }
 
-/// Gives `field` a text where it is missing, null or empty.
+/// Sets `field` of `object` to `text` if the field is missing, null or empty.
 pub(super) fn fill_text(object: &mut Value, field: &str, text: &str) {
     if object.text(&[field]).is_empty() {
         set(object, field, text);

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use crate::check::{created, stored, updated};
 use crate::{RestStrategy, strategy_for};
 
-/// Asserts that the messages of `produce` contain the first text in 1.36 and the second in 1.37. An empty text stands for no messages.
+/// Calls `produce` under Kubernetes 1.36 and under 1.37, and asserts that its messages contain `expected[0]` and `expected[1]`
+/// respectively. An empty string means that there must be no messages.
 #[track_caller]
 fn check(produce: impl Fn() -> Vec<String>, expected: [&str; 2]) {
     for (version, expected) in [KubernetesVersion::V1_36, KubernetesVersion::V1_37]
@@ -37,7 +38,7 @@ fn pod(container: Value) -> Value {
 }
 
 #[test]
-fn image_volume_of_a_template_needs_a_reference() {
+fn image_volume_of_a_pod_template_needs_a_reference_in_1_37_but_not_in_1_36() {
     let mut spec = pod(json!({}))["spec"].take();
     spec["volumes"] = json!([{"name": "v", "image": {}}]);
     let errors = || {
@@ -158,7 +159,7 @@ fn node_selector_of_a_device_has_one_term() {
 }
 
 #[test]
-fn warnings_of_a_replication_controller_describe_its_new_template() {
+fn replication_controller_warnings_describe_the_old_template_in_1_36_and_the_new_in_1_37() {
     let controller = |generation: i64, selector: Value| json!({"metadata": {"generation": generation}, "spec": {"template": {"spec": {"nodeSelector": selector}}}});
     let old = controller(1, json!({"beta.kubernetes.io/os": "linux"}));
     let warnings = || {
@@ -191,7 +192,7 @@ fn update_errors(kind: &str, object: &Value, old: &Value) -> Vec<String> {
 }
 
 #[test]
-fn update_may_keep_sys_admin_without_privilege_escalation() {
+fn since_1_37_update_may_keep_cap_sys_admin_with_allow_privilege_escalation_false() {
     let context =
         json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
     let pod = pod(json!({"securityContext": context}));
@@ -208,7 +209,7 @@ fn update_may_keep_sys_admin_without_privilege_escalation() {
 }
 
 #[test]
-fn pod_ranges_of_a_node_cannot_be_cleared() {
+fn pod_cidrs_of_a_node_cannot_be_cleared() {
     let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"]}});
     let errors = || update_errors("Node", &json!({"spec": {}}), &old);
     check(
@@ -218,7 +219,7 @@ fn pod_ranges_of_a_node_cannot_be_cleared() {
 }
 
 #[test]
-fn quota_keeps_an_invalid_amount_that_it_already_holds() {
+fn quota_update_may_keep_an_invalid_amount_but_not_introduce_one() {
     let quota = |pods: &str| json!({"spec": {"hard": {"pods": pods}}});
     let errors = |old| update_errors("ResourceQuota", &quota("1500m"), &quota(old));
     check(|| errors("1500m"), ["", ""]);

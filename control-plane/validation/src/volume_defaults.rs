@@ -1,4 +1,4 @@
-//! Defaults of volumes, and of the claims and volumes behind them.
+//! Applies the defaults of pod volumes, PersistentVolumeClaims and PersistentVolumes.
 //!
 //! Upstream: `pkg/apis/core/v1/defaults.go`.
 
@@ -67,7 +67,8 @@ fn downward_items(source: &mut Value) {
     }
 }
 
-/// Applies the defaults of the legacy sources that pods and PersistentVolumes share, and that only migrated drivers still read.
+/// Applies the defaults of the legacy volume sources (iSCSI, RBD, Azure disk and ScaleIO) that both pods and PersistentVolumes can have.
+/// Only drivers that were migrated to CSI still read them.
 pub(super) fn old_sources(holder: &mut Value) {
     if let Some(iscsi) = get_mut(holder, &["iscsi"]) {
         fill_text(iscsi, "iscsiInterface", "default");

@@ -84,7 +84,7 @@ const SOURCES: &[Source] = &[
     source("csi", &[], csi),
 ];
 
-/// The fields of all sources, in the order in which a PersistentVolume is checked.
+/// Returns the field names of all volume source types, in the order in which they are validated for a PersistentVolume.
 pub(super) fn fields() -> impl Iterator<Item = &'static str> {
     SOURCES.iter().map(|source| source.field)
 }

@@ -38,7 +38,8 @@ fn texts<'a>(rule: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
     list.map(|text| text.as_str().unwrap_or_default())
 }
 
-/// Validates a list of a rule that must not be empty, and in which `*` must be the only entry if present.
+/// Validates the list in the field `field` of a rule. The list must not be empty, and if it contains `*`, that must be its only entry.
+/// `what` names the entries in the error message.
 fn names(rule: &Value, field: &str, what: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let (list, path) = (rule.list(&[field]), path.child(field));
     if list.is_empty() {

@@ -23,7 +23,8 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 
-/// The reviews of tokens and permissions, by group and resource. A broken policy or webhook for them would lock everybody out.
+/// The token review and access review resources, each as group and resource. Admission policies and webhooks skip them, because a broken
+/// one would lock everybody out.
 const REVIEWS: [(&str, &str); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authentication.k8s.io", "tokenreviews"),

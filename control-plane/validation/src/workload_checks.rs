@@ -11,12 +11,13 @@ use super::checks::{Errors, label_selector, not_negative};
 use super::immutable::immutable_field;
 use super::{pod_checks, pod_warnings};
 
-/// The internal type (a map of strings) as which upstream shows labels and selectors.
+/// The code for the type "map of strings" in the table of upstream's internal types. Error messages show labels and selectors as values of
+/// this type.
 const LABELS: &str = "{}s";
 const SELECTOR: &str = "*metav1.LabelSelector";
 
-/// Validates and parses a workload's selector, or returns `None` if it cannot be parsed. `kind` is upstream's word for the workload, and
-/// `unreadable` is its message for that case.
+/// Validates and parses a workload's selector, or returns `None` if it cannot be parsed. `kind` is the workload's name in upstream's error
+/// messages, and `unreadable` is upstream's message for a selector that cannot be parsed.
 pub(super) fn selector(
     spec: &Value,
     kind: &str,
@@ -109,8 +110,8 @@ pub(super) fn counts(object: &Value, fields: &[&str], errors: &mut Errors) {
     }
 }
 
-/// Checks that the given counts in a workload's status do not exceed its `replicas`. `ready` is upstream's name for the field of ready
-/// pods.
+/// Checks that the counts `fields` in a workload's status do not exceed its `replicas`, and that `availableReplicas` does not exceed
+/// `readyReplicas`. `ready` is how upstream's error message names the `readyReplicas` field.
 pub(super) fn parts(object: &Value, fields: &[&str], ready: &str, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let count = |field: &str| object.number(&["status", field]).unwrap_or_default();
@@ -130,7 +131,7 @@ pub(super) fn parts(object: &Value, fields: &[&str], ready: &str, errors: &mut E
     at_most("availableReplicas", count("readyReplicas"), ready);
 }
 
-/// Checks that `collisionCount` does not decrease, which would reuse a name.
+/// Checks that `status.collisionCount` does not decrease. The count goes into generated names, so a lower one would reuse a name.
 pub(super) fn collisions(object: &Value, old: &Value, errors: &mut Errors) {
     let count = |object: &Value| object.number(&["status", "collisionCount"]);
     if let Some(before) = count(old)
@@ -142,7 +143,7 @@ pub(super) fn collisions(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Returns the warnings for a workload whose pods are named after it.
+/// Returns the warnings about the name and the pod template of a workload whose pods are named after it.
 pub(super) fn warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.is_none() {

@@ -1,4 +1,4 @@
-//! HTTP requests with a limit on the size of their responses. The proxy variables apply, except to loopback addresses.
+//! Sends HTTP requests, with a limit on the size of their responses. The proxy environment variables apply to all but loopback addresses.
 
 use std::error::Error;
 use std::time::Duration;

@@ -20,7 +20,7 @@ use crate::kubeconfig::identity;
 /// The maximum size of an extender's response. It is large because an extender without a node cache returns whole Nodes.
 const RESPONSE_BYTES_LIMIT: usize = 64 << 20;
 
-/// `tlsConfig` of an extender.
+/// The `tlsConfig` section of a scheduler extender's configuration.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ExtenderTls {

@@ -21,7 +21,7 @@ const RETRIES: usize = 4;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 /// The interval at which the kubeconfig is read again, to pick up renewed certificates and tokens.
 const RELOAD_AFTER: Duration = Duration::from_secs(60);
-/// How long a failure is reported if no other call follows it.
+/// How long a failed webhook call is still reported if no further call is made.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 
 /// A client of a webhook that a kubeconfig configures. Cheap to clone. `Display` gives the server's URL without credentials.

@@ -13,7 +13,7 @@ const RANGES: [(&str, [&str; 2]); 2] = [
     ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"]),
 ];
 
-/// The settings that a running cluster can change at will.
+/// The cluster settings that can be changed freely while the cluster is running.
 const CHANGEABLE: [&str; 9] = [
     "api-vip",
     crate::CRON_TIME_ZONE,
@@ -37,15 +37,18 @@ impl ClusterSettings {
         Ok(settings)
     }
 
-    /// Returns the changeable flags among `flags`. A master stores them, to tell at its next start which were changed.
+    /// Returns those of `flags` whose settings can be changed in an existing cluster. A master stores them, so that it can tell at its next
+    /// start which of them were changed.
     pub fn changeable(flags: &Values) -> Values {
         let mut flags = flags.clone();
         flags.retain(|flag, _| CHANGEABLE.contains(&flag.as_str()));
         flags
     }
 
-    /// Returns these settings after a master starts with `flags`, whose previous start had `before`. A changeable flag applies only if it
-    /// was added, changed or removed since, so that masters with different flags do not undo each other's settings at every reboot.
+    /// Returns these settings, updated for a master that starts with `flags`. `before` holds the flags of that master's previous start.
+    ///
+    /// The flag of a changeable setting takes effect only if it was added, changed or removed since that start, so that masters with
+    /// different flags do not undo each other's settings at every reboot.
     pub fn with_flags(&self, flags: &Values, before: &Values) -> Result<Self, Invalid> {
         let mut values = Values::from(self.clone());
         for flag in CHANGEABLE {
@@ -128,8 +131,8 @@ fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>)
     values.insert(flag.into(), joined(items));
 }
 
-/// Returns the longer of two lists, provided that it begins with the shorter. An IP family can thus be added, while another master may
-/// still name only the first.
+/// Returns the longer of the lists `held` and `given`, joined by commas, and fails unless it begins with the shorter one. This allows an IP
+/// family to be added to the setting `flag` while another master's flags still name only the first family.
 fn extended<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     held: &[T],

@@ -1,6 +1,7 @@
-//! The settings that hold for a whole cluster: its address ranges and network, its time zone, and its version of Kubernetes. Pure.
+//! The settings that hold for a whole cluster: its address ranges and network, its time zone, and its version of Kubernetes. This crate
+//! does no I/O.
 //!
-//! Flags, `cluster.json`, the store and the ConfigMap for nodes all have them as [`Values`].
+//! Flags, `cluster.json`, the store and the ConfigMap for nodes all represent the settings as [`Values`].
 
 mod change;
 pub mod ports;

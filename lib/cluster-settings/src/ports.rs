@@ -4,7 +4,7 @@ use crate::NetworkBackend;
 
 /// The port that Linux gives VXLAN by default.
 pub const VXLAN: u16 = 8472;
-/// The port of the probes between nodes, and of their answers.
+/// The port on which nodes send each other connectivity probes and answer them.
 pub const PROBES: u16 = 8473;
 /// WireGuard's usual port.
 pub const WIREGUARD: u16 = 51820;

@@ -35,7 +35,8 @@ fn overlap(a: &Range, b: &Range) -> bool {
 }
 
 impl ClusterSettings {
-    /// Refuses an address of a machine, given by `flag`, that is inside one of the cluster's ranges.
+    /// Fails if `address` is inside one of the cluster's IP ranges. `address` is a machine's address, and `flag` is the name of the flag
+    /// that gave it.
     pub fn check_outside(&self, flag: &'static str, address: IpAddr) -> Result<(), Invalid> {
         match self.ranges().find(|row| row.2.contains(&address)) {
             Some((other, text, _)) => refuse(

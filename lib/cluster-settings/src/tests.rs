@@ -14,7 +14,7 @@ fn new(flags: &str) -> Result<ClusterSettings, Invalid> {
 }
 
 #[test]
-fn default_settings_are_stored_as_version_0_2_stores_them() {
+fn default_settings_are_stored_in_the_same_form_as_in_xebec_0_2() {
     let stored = "cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
     assert_eq!(Values::from(new("").unwrap()), values(stored));
 }

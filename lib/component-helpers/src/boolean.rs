@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_and_flag_booleans_are_parsed_differently_as_upstream() {
+    fn query_booleans_and_flag_booleans_each_follow_their_own_upstream_parsing_rules() {
         for (text, in_query, in_flag) in [
             ("True", true, Some(true)),
             ("", true, None),

@@ -1,4 +1,4 @@
-//! Durations as Go's `time` package reads and writes them, with its error texts, and OpenAPI's `format: duration`.
+//! Parses and formats durations as Go's `time` package does, with the same error messages. Also parses OpenAPI's `format: duration`.
 
 use jiff::SignedDuration;
 
@@ -105,7 +105,8 @@ pub fn format_duration(duration: SignedDuration) -> String {
     }
 }
 
-/// Reads what `format: duration` allows: Go's durations, and numbers with a unit anywhere in the text (`1 hour`, `P1D`).
+/// Parses a duration in any form that OpenAPI's `format: duration` allows: the syntax of Go's `time.ParseDuration`, or numbers followed by
+/// a unit anywhere in the text (`1 hour`, `P1D`).
 pub fn parse_strfmt_duration(text: &str) -> Option<SignedDuration> {
     if let Ok(duration) = parse_duration(text) {
         return Some(duration);
@@ -130,7 +131,8 @@ pub fn parse_strfmt_duration(text: &str) -> Option<SignedDuration> {
     total.map(SignedDuration::from_nanos)
 }
 
-/// Returns the nanoseconds in a unit that is a known abbreviation, or begins with a unit's full name.
+/// Returns the length of a time unit in nanoseconds. `unit` must be a known abbreviation such as `ms`, or begin with a unit's name such as
+/// `milli`. Returns `None` otherwise.
 fn strfmt_scale(unit: &str) -> Option<i64> {
     const HOUR: i64 = 3_600_000_000_000;
     const NAMES: [(&[&str], &str, i64); 8] = [
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_formatted_as_go_does() {
+    fn durations_are_formatted_like_go_duration_strings() {
         for (nanos, expected) in [
             (0, "0s"),
             (7, "7ns"),

@@ -9,7 +9,7 @@ pub struct Lru<K, V> {
     young: HashMap<K, (V, usize)>,
     old: HashMap<K, (V, usize)>,
     young_weight: usize,
-    /// The maximum total weight of one generation.
+    /// The maximum total weight of the values in each of the cache's two generations, `young` and `old`.
     pub limit: usize,
 }
 

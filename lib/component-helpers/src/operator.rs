@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators_match_as_upstream() {
+    fn selector_operators_match_label_values_as_they_do_upstream() {
         let table: [(&str, Option<&str>, &[&str], bool); 13] = [
             ("In", Some("a"), &["b", "a"], true),
             ("In", None, &[""], false),

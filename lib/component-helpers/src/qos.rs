@@ -7,7 +7,7 @@ use features::Gate;
 use crate::Quantity;
 use crate::resource::{Field, PodView, ResourceList, is_pod_level};
 
-/// The resources that decide the class.
+/// The resources whose requests and limits determine a pod's QoS class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// A pod's quality of service class (`status.qosClass`).
@@ -53,7 +53,8 @@ pub fn compute_pod_qos(pod: &impl PodView) -> QosClass {
     }
 }
 
-/// Sums a pod's positive CPU and memory requests or limits, and returns also whether none of them was missing.
+/// Returns the sums of a pod's CPU and of its memory amounts, in that order. `field` selects requests or limits, and only positive amounts
+/// count. The boolean says whether both amounts were set in every resource list that was summed.
 fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
     let (mut sums, mut complete) = ([Quantity::ZERO; 2], true);
     let mut count = |list: ResourceList| {
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_pod_level_resources_decide_the_qos_class_only_while_the_fix_gate_is_off() {
+    fn empty_pod_level_resources_make_a_pod_best_effort_only_while_the_qos_fix_gate_is_off() {
         let pod = json!({"spec": {"resources": {}, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
         for (is_fixed, expected) in [(false, "BestEffort"), (true, "Burstable")] {
             features::set(

@@ -38,7 +38,7 @@ pub struct Quantity {
 }
 
 const NANO: i128 = 1_000_000_000;
-/// The largest amount with a binary suffix, in billionths.
+/// The largest value of a quantity with a binary suffix such as `Gi`, in billionths of a unit.
 const MAX_BINARY: i128 = i64::MAX as i128 * NANO;
 const DECIMAL: [(&str, i32); 10] = [
     ("n", -9),
@@ -134,7 +134,7 @@ impl Quantity {
         self.format
     }
 
-    /// Returns whether the amount has saturated, so that the original may have been larger.
+    /// Returns whether the amount is at the limit of what can be represented, in which case the original value may have been larger.
     fn is_saturated(self) -> bool {
         self.nanos.unsigned_abs() >= i128::MAX.unsigned_abs()
     }
@@ -227,7 +227,7 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// The text that the API stores and returns for a quantity: the given one where it is canonical already.
+/// Returns the canonical text of a quantity, which the API stores and returns. That is `text` itself if it is already canonical.
 pub fn canonical_quantity(text: &str) -> Result<Cow<'_, str>, QuantityError> {
     let trimmed = text.trim();
     if trimmed == "0" {
@@ -310,7 +310,7 @@ fn interpret(suffix: &str) -> Result<(QuantityFormat, u32, i32), QuantityError> 
     Err(QuantityError::Suffix)
 }
 
-/// Billionths of an amount with a decimal suffix or exponent, rounded up, saturating.
+/// Converts a quantity with a decimal suffix or exponent to billionths of a unit. The result is rounded up, and saturates on overflow.
 fn decimal_nanos(parts: &Parts<'_>, exponent: i64) -> i128 {
     let length = parts.whole.len() + parts.fraction.len();
     let digits = || parts.whole.bytes().chain(parts.fraction.bytes());

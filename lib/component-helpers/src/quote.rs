@@ -1,4 +1,5 @@
-//! Go's `%q`, which upstream's messages contain. Clients compare messages, so a quoted name must be escaped as Go does.
+//! Quotes strings as Go's `%q` format does. Upstream's messages contain names quoted that way, and clients compare messages, so the
+//! escaping must be the same.
 
 use std::fmt::Write;
 
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_quoted_as_go_does() {
+    fn strings_are_quoted_like_strconv_quote_in_the_go_language() {
         for (input, expected) in [
             ("web", r#""web""#),
             ("a\"b\\c\n\0", r#""a\"b\\c\n\x00""#),

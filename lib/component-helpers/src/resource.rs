@@ -75,7 +75,8 @@ pub trait PodView {
     fn pod_level(&self, field: Field) -> Option<ResourceList>;
     /// Returns the pod's `spec.overhead`.
     fn overhead(&self) -> ResourceList;
-    /// The statuses of regular and init containers that have `resources`, by name.
+    /// Returns the name and the reported resources of each regular and init container whose status has `resources`. `field` selects
+    /// requests or limits.
     fn container_statuses(&self, field: Field) -> impl Iterator<Item = (&str, StatusResources)>;
     /// Returns the pod-level resources from `status.resources`, or `None` if that is not set.
     fn pod_status(&self, field: Field) -> Option<StatusResources>;
@@ -90,7 +91,7 @@ pub trait PodView {
 pub struct Options<'a> {
     /// Whether a container that is being resized counts with the larger of its spec and its status.
     pub use_status_resources: bool,
-    /// Whether pod-level resources that are being resized count with the larger of spec and status.
+    /// Whether a pod-level resource that is being resized is counted as the larger of its values in the pod's spec and status.
     pub use_pod_level_status: bool,
     pub exclude_overhead: bool,
     /// The default quantities for a container that does not specify these resources.

@@ -1,4 +1,4 @@
-//! Which resources are Kubernetes' own, and which come from device plugins and the like.
+//! Classifies resource names as native to Kubernetes or as extended resources, such as those of device plugins.
 //!
 //! Upstream: `pkg/apis/core/v1/helper`.
 
@@ -6,7 +6,8 @@ const REQUESTS_PREFIX: &str = "requests.";
 const MAX_DOMAIN_BYTES: usize = 253;
 const MAX_NAME_BYTES: usize = 63;
 
-/// Whether the name is outside `kubernetes.io`, and is a qualified name also with a ResourceQuota's `requests.` before it.
+/// Returns whether `name` is an extended resource name. It must have a domain outside `kubernetes.io`, and must still be a valid qualified
+/// name when a ResourceQuota prefixes it with `requests.`.
 pub fn is_extended_resource_name(name: &str) -> bool {
     let Some((domain, last)) = name.split_once('/') else {
         return false;

@@ -1,4 +1,4 @@
-//! Label selectors as objects carry them.
+//! Matches labels against a `LabelSelector`, the structured form of a selector that API objects contain.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1/helpers.go`.
 

@@ -1,6 +1,7 @@
-//! corev1-helpers: which nodes, taints and labels match a pod, and `component-helpers` for the types of `k8s-openapi`.
+//! corev1-helpers: functions that match pods against nodes, taints and labels, and adapters that make `component-helpers` work with the
+//! types of `k8s-openapi`.
 //!
-//! Pure. The scheduler, the controllers and the node all decide by these functions.
+//! It does no I/O. The scheduler, the controllers and the node agent all use these functions for their decisions.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/scheduling/corev1`.
 

@@ -1,4 +1,4 @@
-//! Whether a node is ready.
+//! Helpers that check whether a node is ready.
 //!
 //! Upstream: `IsNodeReady` in `pkg/util/node`.
 

@@ -14,7 +14,8 @@ fn requirement_matches(requirement: &NodeSelectorRequirement, value: Option<&str
     Operator::of_node_selector(&requirement.operator).is_some_and(|o| o.matches(value, values))
 }
 
-/// A term matches when all its expressions do; an empty term matches no node.
+/// Returns whether a node selector term matches the node with this name and these labels. All of the term's requirements must match. An
+/// empty term matches no node.
 pub fn node_term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
@@ -29,13 +30,13 @@ pub fn node_term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -
             .all(|r| r.key == "metadata.name" && requirement_matches(r, Some(name)))
 }
 
-/// A selector matches when one of its terms does.
+/// Returns whether a node with this name and these labels matches at least one term of the selector.
 pub fn node_selector_matches(selector: &NodeSelector, name: &str, labels: &Labels) -> bool {
     let mut terms = selector.node_selector_terms.iter();
     terms.any(|term| node_term_matches(term, name, labels))
 }
 
-/// `requiredDuringSchedulingIgnoredDuringExecution` of the pod's node affinity.
+/// Returns the pod's required node affinity (`requiredDuringSchedulingIgnoredDuringExecution`), if it has one.
 pub fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
     affinity
@@ -51,13 +52,14 @@ pub fn required_node_affinity_matches(spec: &PodSpec, name: &str, labels: &Label
             .is_none_or(|required| node_selector_matches(required, name, labels))
 }
 
-/// [`required_node_affinity_matches`] for a node object.
+/// Returns whether `node` satisfies the pod's node selector and required node affinity. It calls [`required_node_affinity_matches`] with
+/// the node's name and labels.
 pub fn pod_matches_node(spec: &PodSpec, node: &Node) -> bool {
     let (name, labels) = name_and_labels(node);
     required_node_affinity_matches(spec, name, labels)
 }
 
-/// [`node_selector_matches`] for a node object.
+/// Returns whether the selector matches the Node, by calling [`node_selector_matches`] with its name and labels.
 pub fn selector_matches_node(selector: &NodeSelector, node: &Node) -> bool {
     let (name, labels) = name_and_labels(node);
     node_selector_matches(selector, name, labels)
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_terms_match_labels_and_the_name() {
+    fn node_selector_terms_match_node_labels_and_the_node_name() {
         let labels = Labels::from([("zone".into(), "a".into()), ("cores".into(), "8".into())]);
         let check = |term: Value, expect: bool| {
             let term: NodeSelectorTerm = serde_json::from_value(term).unwrap();

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn typed_pod_has_the_same_totals_as_its_json() {
+    fn typed_pod_has_the_same_resource_totals_as_its_json() {
         let resources =
             |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "1Ki"}, "limits": {"cpu": "9"}});
         let status = |name: &str| {

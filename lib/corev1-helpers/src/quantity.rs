@@ -1,4 +1,4 @@
-//! The quantities of typed objects as integers. One that is malformed, which the API does not store, counts as 0.
+//! Converts the quantities of typed objects to integers. A malformed quantity, which the API never stores, counts as 0.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 

@@ -36,9 +36,10 @@ pub fn pod_tolerates(pod: &Pod, taint: &Taint) -> bool {
     tolerates_any(tolerations(pod), taint)
 }
 
-/// How long the pod may stay on a node with this `NoExecute` taint: 0 without a toleration, none if forever.
+/// Returns how many seconds the pod may stay on a node with this `NoExecute` taint: 0 if it does not tolerate the taint, and `None` if it
+/// may stay forever.
 ///
-/// The first toleration that matches counts. Upstream: `GetMatchingTolerations`.
+/// The first matching toleration is used. Upstream: `GetMatchingTolerations`.
 pub fn toleration_seconds(pod: &Pod, taint: &Taint) -> Option<i64> {
     match tolerations(pod).iter().find(|t| tolerates(t, taint)) {
         Some(toleration) => Some(toleration.toleration_seconds?.max(0)),

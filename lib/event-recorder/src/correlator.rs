@@ -16,7 +16,7 @@ use crate::Occurrence;
 
 /// The maximum number of events that wait to be written.
 const PENDING_LIMIT: usize = 20_000;
-/// The number of written series, and of groups of similar series, that are remembered at least.
+/// The minimum number of written event series that the correlator remembers. The same limit applies to groups of similar series.
 const REMEMBERED_LIMIT: usize = 8192;
 /// The time without an occurrence after which the next one starts a new event.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
@@ -63,8 +63,8 @@ pub(super) enum Observed {
 
 pub(super) struct Correlator {
     hasher: RandomState,
-    /// For each object, type and reason: the time of the last occurrence, and its series, of which up to [`MESSAGES_LIMIT`] plus one are
-    /// kept.
+    /// For each combination of object, event type and reason: the time of its last occurrence, and the ids of its event series. At most
+    /// [`MESSAGES_LIMIT`] + 1 series are kept for each combination.
     similar: Lru<u64, (Timestamp, Vec<SeriesId>)>,
     written: Lru<SeriesId, Series>,
     pending: HashMap<SeriesId, Box<Write>>,
@@ -129,7 +129,8 @@ impl Correlator {
         }
     }
 
-    /// Returns the series that an occurrence belongs to, and whether that is the combined series.
+    /// Returns the Event series that an occurrence belongs to. Also returns whether it is the combined series, which collects similar
+    /// occurrences once they have had too many different messages.
     fn series_of(&mut self, occurrence: &Occurrence) -> (SeriesId, bool) {
         let Occurrence {
             regarding,
@@ -159,7 +160,7 @@ impl Correlator {
         (if is_combined { group } else { own }, is_combined)
     }
 
-    /// Removes and returns the pending write of a series. Later occurrences need another write.
+    /// Removes and returns the pending write of an Event series. If the same event occurs again afterwards, it needs a new write.
     pub fn take(&mut self, id: SeriesId) -> Option<Box<Write>> {
         let write = self.pending.remove(&id)?;
         if self.pending.is_empty() {

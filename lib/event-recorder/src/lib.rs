@@ -33,7 +33,7 @@ impl EventType {
     }
 }
 
-/// Something that happened to an object.
+/// One occurrence of an event about an object, as it is passed to the event recorder.
 pub struct Occurrence {
     pub regarding: ObjectReference,
     pub event_type: EventType,

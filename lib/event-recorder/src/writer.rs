@@ -1,4 +1,4 @@
-//! Writes each series of occurrences when it is due, and retries while the API is unavailable.
+//! Writes each series of repeated occurrences to the API as an Event when its write is due, and retries while the API is unavailable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ const TRIES: u32 = 12;
 const QUEUE_FULL: &str = "queue_full";
 const REJECTED: &str = "rejected";
 const UNAVAILABLE: &str = "unavailable";
-/// The reasons for which occurrences can be lost.
+/// The reasons for which an occurrence of an Event can be dropped instead of being written.
 pub const DROP_REASONS: [&str; 3] = [QUEUE_FULL, REJECTED, UNAVAILABLE];
 
 struct Queue {
     correlator: Correlator,
-    /// The pending series, by due time and order of arrival.
+    /// The event series that are waiting to be written, keyed by their due time and their order of arrival.
     due: BTreeMap<(Instant, u64), (ObjectId, SeriesId)>,
     arrivals: u64,
     is_closed: bool,
-    /// The earliest time at which another Event may be dropped during an outage.
+    /// The earliest time at which another unwritten Event may be given up while the API is unavailable.
     next_drop: Instant,
 }
 
@@ -40,7 +40,8 @@ enum Next {
 }
 
 impl Queue {
-    /// Returns the next series to write, or how long to wait. An object has at most one write in flight, which keeps its Events in order.
+    /// Returns the next Event series to write, or how long to wait until one is due. Objects in `in_flight` are skipped: each object has at
+    /// most one write in flight, which keeps its Events in order.
     fn next(&mut self, in_flight: &HashSet<ObjectId>) -> Next {
         while !self.is_closed {
             let first = self
@@ -60,7 +61,7 @@ impl Queue {
     }
 }
 
-/// The task behind a [`Recorder`](crate::Recorder).
+/// The background task that writes the Events queued by a [`Recorder`](crate::Recorder) to the API.
 pub struct Writer {
     sink: Box<dyn Sink>,
     options: Options,
@@ -162,9 +163,9 @@ impl Writer {
         }
     }
 
-    /// Returns whether an Event whose write keeps failing may be dropped. As upstream, an outage drops one Event per round of retries,
-    /// however many writes are in flight. A 500 always allows it, because it may concern that Event alone (as with a broken webhook) and
-    /// must not delay the others.
+    /// Returns whether an Event whose write keeps failing may be dropped. As in upstream, only one Event is dropped per round of retries
+    /// during an outage, however many writes are in flight. After a 500 error the Event may always be dropped, because the error may
+    /// concern only that Event (as with a broken webhook), which must not delay the others.
     fn may_drop(&self, error: &WriteError) -> bool {
         let (mut queue, now) = (self.queue.lock(), Instant::now());
         if queue.is_closed || error.code == Some(500) {
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn container_restart_events_survive_many_warnings_and_an_outage() {
+    async fn container_restart_events_are_still_written_after_many_warnings_and_an_api_outage() {
         let mut occurrences = vec![("a", "Unhealthy"); 100];
         occurrences.extend([("a", "Killing"), ("a", "Started")]);
         assert_eq!(
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn concurrent_writes_lose_no_more_events_in_an_outage() {
+    async fn api_outage_drops_only_one_event_although_events_are_written_concurrently() {
         let occurrences = [("a", "Pulled"), ("b", "Pulled"), ("c", "Pulled")];
         assert_eq!(
             created(&occurrences, 200, 220.0).await,

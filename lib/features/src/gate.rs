@@ -10,7 +10,7 @@ pub enum Stage {
     Deprecated,
 }
 
-/// The state of a gate in one version.
+/// The stage, default value and lock state of a feature gate in one Kubernetes version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
     pub stage: Stage,
@@ -32,7 +32,8 @@ macro_rules! gates {
             /// The gates of all supported versions, sorted by name.
             pub const ALL: &[Self] = &[$(Self::$name),+];
             pub(crate) const NAMES: &[&str] = &[$(stringify!($name)),+];
-            /// For each gate, the minor versions that have it, in ascending order.
+            /// For each feature gate, the Kubernetes minor versions that have the gate, in ascending order, each with the gate's spec in
+            /// that version.
             pub(crate) const HISTORIES: &[&[(u32, crate::Spec)]] =
                 &[$(&[$(($minor, crate::gate::spec!($stage $($word)+))),+]),+];
         }

@@ -1,5 +1,5 @@
-//! The versions of Kubernetes that Xebec supports, their feature gates, and which of the features Xebec has. No other crate lists
-//! the versions. Code asks for a gate, and compares versions only for a change that upstream made without a gate.
+//! The versions of Kubernetes that Xebec supports, their feature gates, and which of those features Xebec implements. No other crate lists
+//! the versions. Other code should check a feature gate, and compare versions only for a change that upstream made without a gate.
 //!
 //! Upstream: `component-base/featuregate`, `component-base/compatibility` (KEP-4330).
 

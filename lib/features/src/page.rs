@@ -1,4 +1,5 @@
-//! Writes the tables of docs/kubernetes-versions.md, and fails when the page differs. `UPDATE_EXPECT=1` rewrites it.
+//! Generates the tables of docs/kubernetes-versions.md in a test, which fails if the page differs from them. With `UPDATE_EXPECT=1`, the
+//! test rewrites the page.
 
 use crate::{Gate, KubernetesVersion, Verdict};
 

@@ -1,4 +1,4 @@
-//! The features of a Kubernetes version (the state of each gate), and the global features of this process.
+//! Defines `Features`, a Kubernetes version together with the state of each feature gate, and holds the global `Features` of this process.
 
 use std::fmt;
 use std::sync::{PoisonError, RwLock};
@@ -7,7 +7,8 @@ use crate::{Gate, KubernetesVersion};
 
 const WORDS: usize = Gate::ALL.len().div_ceil(64);
 
-/// A version of Kubernetes, and which gates are on. A gate is on as upstream's would be, even if Xebec lacks its feature.
+/// A Kubernetes version and the set of enabled feature gates. A gate is enabled whenever it would be enabled upstream, even if Xebec does
+/// not implement its feature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Features {
     version: KubernetesVersion,
@@ -83,8 +84,8 @@ pub fn enabled(gate: Gate) -> bool {
     current().enabled(gate)
 }
 
-/// Returns whether the cluster has switched off a gate that is on by default. This is the test for a gate that guards the correction of a
-/// fault, which Xebec also applies in the versions before the gate.
+/// Returns whether the cluster has switched off a feature gate that is on by default. Use it for a gate that guards a bug fix, because
+/// Xebec also applies such a fix in the Kubernetes versions that do not have the gate yet.
 pub fn is_switched_off(gate: Gate) -> bool {
     let current = current();
     gate.default_in(current.version) && !current.enabled(gate)

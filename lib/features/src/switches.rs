@@ -42,8 +42,10 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Returns whether it would be unsafe to go on without the item. A gate may be switched off for security. A gate that cannot be switched
-    /// on only lacks its feature, which is unsafe only if the feature is a restriction.
+    /// Returns whether it would be unsafe to ignore the rejected feature gate setting and continue.
+    ///
+    /// Ignoring a request to disable a gate is unsafe, because the gate may be disabled for security. Ignoring a request to enable a gate
+    /// only leaves its feature missing, which is unsafe only if that feature is a restriction.
     pub fn is_unsafe_to_ignore(&self) -> bool {
         match self {
             Self::Malformed(_) | Self::FixedOn(_) | Self::Locked(_) => true,
@@ -90,7 +92,8 @@ impl Switch {
         items.map(str::parse)
     }
 
-    /// Succeeds if a cluster of `version` that is given this item behaves as the item says.
+    /// Checks that a cluster of Kubernetes `version` can honor this feature gate setting. It succeeds if the cluster would behave as the
+    /// setting requests.
     pub fn check(&self, version: KubernetesVersion) -> Result<(), Rejection> {
         let name = self.name.clone();
         let gate = match (self.name.as_str(), self.on) {
@@ -142,13 +145,14 @@ impl Gate {
         is_obeyed && !self.is_locked(version)
     }
 
-    /// Returns whether upstream allows only one value in `version`, which also holds if that version has no such gate.
+    /// Returns whether upstream locks this feature gate to one value in `version`. A gate that does not exist in that version counts as
+    /// locked.
     pub(crate) fn is_locked(self, version: KubernetesVersion) -> bool {
         self.spec(version).is_none_or(|spec| spec.locked)
     }
 }
 
-/// The values that a cluster was given for gates that can be switched.
+/// The configured values of a cluster's feature gates, for the gates that can be turned on or off.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Switches(BTreeMap<Gate, bool>);
 
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn every_accepted_value_of_a_feature_that_xebec_has_takes_effect() {
+    fn setting_the_gate_of_a_supported_feature_is_accepted_exactly_if_it_takes_effect() {
         let has = |gate: &&Gate| !matches!(gate.verdict(), Verdict::Lacks | Verdict::Internal);
         for gate in Gate::ALL.iter().filter(has) {
             for version in KubernetesVersion::SUPPORTED {

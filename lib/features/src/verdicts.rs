@@ -1,4 +1,5 @@
-//! Which of upstream's gated features Xebec has. The rows are written by hand, and whoever builds a feature corrects its row.
+//! A table of which of upstream's gated features Xebec implements. The table is maintained by hand: whoever implements a feature updates
+//! its row.
 
 use crate::Gate;
 use Verdict::*;
@@ -9,14 +10,16 @@ pub enum Verdict {
     Has,
     /// Xebec has the feature, and all of its code obeys the gate in each version that has the gate.
     Switchable,
-    /// Like `Switchable`, but only in the versions where the gate is on by default. Earlier versions lack the feature's kinds or fields.
+    /// Xebec has the feature and obeys its feature gate, as with `Switchable`, but only in the Kubernetes versions where the gate is on by
+    /// default. Earlier versions lack the feature's kinds or fields.
     SwitchableOff,
     Lacks,
     /// The gate chooses between implementations in upstream's code, and clients see no difference.
     Internal,
 }
 
-/// A row for each gate that is on in a supported version, sorted by name. Xebec lacks the features of all other gates.
+/// Xebec's support for each feature gate that upstream enables in a supported version, sorted by name. Xebec lacks the features of all
+/// other gates.
 #[rustfmt::skip]
 const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::APIResponseCompression, Switchable),

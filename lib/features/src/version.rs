@@ -20,7 +20,8 @@ pub struct KubernetesVersion(u32);
 )]
 pub struct UnsupportedVersion(pub String);
 
-/// For each supported version: the first version of Xebec that has it, as major and minor, and the month in which upstream's support ends.
+/// One entry for each supported Kubernetes version. It holds the major and minor number of the first Xebec version that supports it, and
+/// the month in which upstream's support for it ends.
 const RELEASES: [((u64, u64), &str); KubernetesVersion::SUPPORTED.len()] =
     [((0, 1), "June 2027"), ((0, 5), "October 2027")];
 
@@ -32,7 +33,8 @@ impl KubernetesVersion {
     pub const SUPPORTED: [Self; 2] = [Self::V1_36, Self::V1_37];
     pub const OLDEST: Self = Self::SUPPORTED[0];
     pub const NEWEST: Self = Self::SUPPORTED[Self::SUPPORTED.len() - 1];
-    /// The version of a cluster that has stored none. It is the only one that Xebec 0.4 and earlier know.
+    /// The Kubernetes version that is assumed for a cluster that has not stored its version. It is the only version that Xebec 0.4 and
+    /// earlier support.
     pub const IMPLIED: Self = Self::V1_36;
 
     pub const fn minor(self) -> u32 {

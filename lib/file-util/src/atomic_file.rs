@@ -29,7 +29,7 @@ pub const DRAFT: &str = ".part";
 
 static SYNCS: AtomicBool = AtomicBool::new(true);
 
-/// Turns fsync off or on for the whole process. Only a test cluster, whose files end with it, may turn it off.
+/// Turns fsync off or on for the whole process. Only a test cluster may turn it off, because its files are discarded when it stops.
 pub fn set_sync(is_on: bool) {
     SYNCS.store(is_on, Ordering::Relaxed);
 }

@@ -1,6 +1,7 @@
 //! Reads the text files that users provide, as their editors and shells save them: UTF-8 or UTF-16, with or without a byte-order mark, and
-//! with any line endings. Every component reads such files through this module. It must not know what they mean, except that `#` begins a
-//! comment in all of them.
+//! with any line endings. Every component reads such files through this module.
+//!
+//! The module does not interpret the content of the files, except that `#` begins a comment in all of them.
 
 use std::io;
 use std::path::Path;

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Backoff {
     first: Duration,
     max: Duration,
-    /// The number of delays since the last reset.
+    /// The number of consecutive failures, which is the number of delays that were returned since the last reset.
     failures: u32,
 }
 
@@ -28,7 +28,7 @@ impl Backoff {
         self.after(self.failures)
     }
 
-    /// Returns the delay after so many failures in a row, for a caller that counts them itself.
+    /// Returns the delay after `failures` consecutive failures. It is for callers that count the failures themselves.
     pub fn after(&self, failures: u32) -> Duration {
         let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         self.first.saturating_mul(factor).min(self.max)

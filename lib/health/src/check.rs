@@ -46,12 +46,12 @@ impl Health {
         Check { health, name, fix }
     }
 
-    /// Every check by name, with its problem if it fails.
+    /// Returns the name of every health check, each with its problem if the check fails.
     pub fn checks(&self) -> Vec<(&'static str, Option<Problem>)> {
         self.0.borrow().clone().into_iter().collect()
     }
 
-    /// The checks that fail, by name.
+    /// Returns the problems of all failing checks, sorted by the name of the check.
     pub fn problems(&self) -> Vec<Problem> {
         self.0.borrow().values().flatten().cloned().collect()
     }
@@ -110,7 +110,7 @@ impl Check {
         }
     }
 
-    /// Sets the check's state. Only changes are logged, so a part may report every second.
+    /// Sets the check's current problem, or clears it with `None`. Only changes are logged, so a caller may report every second.
     fn set(&self, now: Option<Problem>) {
         let check = self.name;
         self.health.0.send_if_modified(|checks| {

@@ -29,7 +29,8 @@ impl ClockSteps {
         }
     }
 
-    /// Waits for a step in either direction. Cancel safe: one that happens between two calls is not lost.
+    /// Waits until the system clock jumps forwards or backwards. This method is cancel safe: a jump that happens between two calls is not
+    /// lost.
     pub async fn next(&mut self) {
         while !self.advance(Self::new()) {
             tokio::time::sleep(POLL).await;
@@ -41,7 +42,7 @@ impl ClockSteps {
         self.advance(Self::new())
     }
 
-    /// Whether the clock was stepped between the last reading and this one.
+    /// Stores `now` as the latest reading of the clocks, and returns whether the wall clock was stepped since the previous reading.
     fn advance(&mut self, now: Self) -> bool {
         let expected = self.wall + (now.monotonic - self.monotonic);
         *self = now;

@@ -30,7 +30,7 @@ mod tests {
     use crate::Health;
 
     #[tokio::test(start_paused = true)]
-    async fn a_probe_that_hangs_fails() {
+    async fn a_probe_that_hangs_fails_its_health_check_after_the_timeout() {
         let health = Health::default();
         let check = health.check("runtime", "restart it");
         let second = Duration::from_secs(1);

@@ -52,7 +52,7 @@ impl Check {
         }
     }
 
-    /// [`Self::supervise`] for a task that has no error of its own, and is dropped at `stop`.
+    /// Like [`Self::supervise`], for a task that returns no error. The task is dropped when `stop` is cancelled.
     pub async fn keep_running<F>(self, stop: CancellationToken, mut start: impl FnMut() -> F)
     where
         F: Future<Output = ()>,

@@ -15,7 +15,8 @@ const PREFIXES: [&str; 4] = [
     "HttpError: ",
 ];
 const DUMP_START: &str = " (Status { status: ";
-/// The possible endings of a `Status` debug dump. Its last field is `details`, whose own last field is a number.
+/// The possible endings of the `Debug` output of a `Status`. They follow from its last field, `details`, which is either `None` or a struct
+/// whose last field is a number.
 const DUMP_ENDS: [&str; 2] = [", details: None })", " }) })"];
 
 /// Formats an error and its sources as one line. A source whose text is already included is left out.
@@ -37,7 +38,7 @@ pub fn describe_chain(message: String, causes: impl Iterator<Item = String>) -> 
     without_debug_text(&text).into_owned()
 }
 
-/// Does what [`describe_chain`] does for a chain that is already text, as `{error:#}` prints it.
+/// Cleans up an error chain for display, like [`describe_chain`], but takes the chain as the text that `{error:#}` prints.
 pub(crate) fn describe_text(text: &str) -> String {
     let text = without_debug_text(text);
     let mut parts = Vec::from_iter(text.split(": "));
@@ -47,7 +48,7 @@ pub(crate) fn describe_text(text: &str) -> String {
     parts.join(": ")
 }
 
-/// Returns how many parts at the end repeat the parts just before them.
+/// Returns the smallest `n` for which the last `n` elements of `parts` equal the `n` elements before them, or `None` if there is none.
 fn repeated_at_end(parts: &[&str]) -> Option<usize> {
     (1..=parts.len() / 2).find(|count| {
         let (before, end) = parts.split_at(parts.len() - count);

@@ -1,4 +1,4 @@
-//! The components, and which metrics are on the page of each.
+//! Defines the Kubernetes components that have their own metrics page, and which metrics appear on each page.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ use crate::{CounterVec, Family, GaugeVec, HistogramVec, Page};
 pub enum Component {
     ApiServer,
     Scheduler,
-    /// The scheduler's `/metrics/resources`.
+    /// The resource metrics of pods, which the scheduler serves at `/metrics/resources`.
     PodResources,
     ControllerManager,
     Kubelet,

@@ -1,4 +1,4 @@
-//! Prometheus' text format, version 0.0.4.
+//! Writes metrics in Prometheus' text exposition format, version 0.0.4.
 
 use std::fmt::Write;
 
@@ -18,7 +18,7 @@ pub enum Kind {
 
 // Writing to a string does not fail.
 impl Page {
-    /// Begins a metric; its series follow.
+    /// Writes the `HELP` and `TYPE` lines of a metric. The caller writes the metric's series next.
     pub fn family(&mut self, name: &str, kind: Kind, help: &str) {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_bounds_are_formatted_as_go_does() {
+    fn bucket_bounds_are_formatted_like_floats_in_the_go_language() {
         let bounds = crate::exponential_buckets::<6>(1e-8, 10.0);
         let mut text = String::new();
         for bound in bounds.into_iter().chain([0.0, 604_800.0, 2_592_000.0]) {

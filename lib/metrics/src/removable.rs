@@ -47,7 +47,7 @@ impl<V: Value, const N: usize> Removable<V, N> {
         }
     }
 
-    /// The series with these label values, which is shown from now on.
+    /// Returns the series with these label values. It is created if it does not exist, and then appears in every scrape.
     pub fn with(&'static self, labels: [&str; N]) -> Arc<V> {
         let (hasher, _) = self.registered.get_or_init(|| {
             let component = self.description.component;

@@ -1,4 +1,5 @@
-//! The metrics of work queues. An item holds a [`Queued`] and then a [`Working`], so a queue that is dropped leaves nothing counted.
+//! The metrics of work queues. Each item holds a [`Queued`] guard while it waits and a [`Working`] guard while it is processed. So when a
+//! queue is dropped, its items are no longer counted.
 //!
 //! Upstream: `staging/src/k8s.io/component-base/metrics/prometheus/workqueue`.
 

@@ -25,10 +25,11 @@ struct Buffered<IO> {
     limit: usize,
 }
 
-/// The connection as HTTP/2 sees it: its flushes do nothing.
+/// The buffered connection that is handed to the HTTP/2 layer. Flushing it does nothing, so writes stay buffered until the connection's
+/// owner flushes them.
 pub struct Corked<IO>(Arc<Mutex<Buffered<IO>>>);
 
-/// The owner's handle of a corked connection, which flushes the buffered writes.
+/// The handle with which the owner of a corked connection flushes it. A corked connection buffers its writes until they are flushed.
 pub struct Cork<IO>(Arc<Mutex<Buffered<IO>>>);
 
 /// Wraps a connection so that its writes are buffered until the `Cork` flushes them. Once `limit` bytes are buffered, writing waits for the
@@ -60,8 +61,8 @@ impl<IO: AsyncWrite + Unpin> Buffered<IO> {
 }
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
-    /// Runs `work`, which owns the corked connection. Its writes are flushed after the other ready tasks have run, since they may write
-    /// more.
+    /// Runs `work`, which owns the connection whose writes this `Cork` buffers. The writes are flushed only after the other ready tasks
+    /// have run, since those may write more.
     ///
     /// # Errors
     ///
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_sent_before_the_owner_flushes() {
+    async fn corked_stream_sends_nothing_until_the_cork_is_flushed() {
         let (io, mut peer) = tokio::io::duplex(1 << 20);
         let (mut corked, cork) = cork(io, HELD_BYTES);
         for word in ["one ", "two ", "three"] {

@@ -15,7 +15,8 @@ const LINGER: Duration = Duration::from_secs(60);
 /// The size of the buffer with which bytes are relayed.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Relays bytes in both directions until both sides have closed. If one side breaks, the other still receives everything that it had sent.
+/// Relays bytes in both directions until both sides have closed. If one side breaks, the bytes that it had already sent are still delivered
+/// to the other side.
 pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite) {
     let ((from_a, to_a), (from_b, to_b)) = (split(a), split(b));
     let broke = Notify::new();
@@ -74,7 +75,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_reader_that_keeps_sending_receives_the_last_bytes() -> io::Result<()> {
+    async fn relay_delivers_the_last_bytes_to_a_client_that_reads_slowly_and_keeps_sending()
+    -> io::Result<()> {
         for bytes in [1, 5_000, 100_000, 300_000] {
             let (mut client, near) = connection().await?;
             let (far, mut server) = duplex(bytes);

@@ -31,7 +31,7 @@ pub struct Connection<'a> {
 enum Verdict<'a> {
     /// NetworkPolicies do not apply to this end of the connection, for the given reason.
     Exempt(&'static str),
-    /// The policies that isolate the pod; none if it is not isolated.
+    /// One finding for each policy that isolates the pod. The list is empty if the pod is not isolated.
     Policies(Vec<Finding<'a>>),
 }
 

@@ -1,7 +1,7 @@
 //! network-policy: NetworkPolicies, the pods and namespaces that they select, and what they allow.
 //!
-//! Pure. Masters send these records to nodes, which may not read other nodes' pods. The records are a wire format between versions:
-//! add fields with defaults only.
+//! This crate does no I/O. Masters send its records to nodes, because a node may not read the pods of other nodes. The records are a wire
+//! format between Xebec versions, so every new field must have a default.
 //!
 //! Upstream: `staging/src/k8s.io/api/networking/v1/types.go`.
 

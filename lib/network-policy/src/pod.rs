@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::Protocol;
 use crate::selector::Labels;
 
-/// The name of a pod or a policy. Prints as `NAMESPACE/NAME`.
+/// The namespace and name of a pod or a policy. It is displayed as `NAMESPACE/NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     pub namespace: String,
@@ -66,7 +66,8 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// The built-in cluster DNS as a peer: the pod that policies written for CoreDNS expect. It runs on no particular node.
+    /// Returns a pod that represents the built-in cluster DNS as a NetworkPolicy peer. It has the namespace, label and ports that policies
+    /// written for CoreDNS expect, and is on no particular node.
     pub fn cluster_dns(ips: Vec<IpAddr>) -> Self {
         let port = |name: &str, protocol| NamedPort {
             name: name.to_owned(),
@@ -82,8 +83,8 @@ impl Pod {
         }
     }
 
-    /// Returns the built-in cluster DNS as a peer at `ip`. It also gets the first address of the cluster CIDR, so that an `ipBlock` for all
-    /// pods includes it.
+    /// Returns a pod with the address `ip` that represents the built-in cluster DNS as a NetworkPolicy peer. The pod also gets the first
+    /// address of the cluster CIDR, so that an `ipBlock` that covers all pods matches it.
     pub fn cluster_dns_at(ip: IpAddr, cluster_cidrs: &[ipnet::IpNet]) -> Self {
         let firsts = cluster_cidrs.iter().map(ipnet::IpNet::network);
         let first = firsts.filter(|first| first.is_ipv4() == ip.is_ipv4());
@@ -94,7 +95,8 @@ impl Pod {
         *self == Self::cluster_dns(self.ips.clone())
     }
 
-    /// The numbers that a policy's named port stands for, when this pod is the destination.
+    /// Returns the numbers of this pod's ports that have this name and protocol. A policy's named port resolves to them when this pod is
+    /// the destination.
     pub fn ports_named(&self, name: &str, protocol: Protocol) -> impl Iterator<Item = u16> {
         let ports = self.ports.iter();
         let named = ports.filter(move |port| port.name == name && port.protocol == protocol);

@@ -26,7 +26,8 @@ pub enum Update {
     PolicyDeleted(Key),
 }
 
-/// A line of the stream: `Snapshot`, the updates that make it up, `Synced`, then changes and heartbeats. Another snapshot may follow at any time.
+/// One line of the NetworkPolicy stream. The stream begins with `Snapshot`, the updates that make up that snapshot, and `Synced`. Later
+/// updates and heartbeats follow, and another snapshot may begin at any time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Message {

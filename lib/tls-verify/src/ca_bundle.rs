@@ -1,4 +1,5 @@
-//! Verifies servers by a PEM bundle of CAs, or by the system's, and accepts what Go's clients accept.
+//! Verifies server certificates against a PEM bundle of CAs, or against the system's CAs. It accepts the same certificates as Go's TLS
+//! clients do.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +16,7 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use crate::chain::{TrustedCas, Usage};
 use crate::normalized::{CERTIFICATE_POLICIES, Normalized, with_parsable_key};
 
-/// The error for a CA bundle without a usable CA. The messages are Go's.
+/// The error for a CA bundle without a usable CA. The messages match those of upstream Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaBundleError {
     #[error("tls: failed to verify certificate: x509: certificate signed by unknown authority")]
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_certificate_with_ca_true_passes_every_other_check() {
+    fn a_server_certificate_with_ca_true_is_accepted_only_if_all_other_checks_pass() {
         let params = |name: &str| {
             let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
             params

@@ -204,7 +204,8 @@ fn is_of_another_ca(error: &Error) -> bool {
     )
 }
 
-/// Applies to a trusted certificate the checks that webpki makes only on other certificates, such as validity and critical extensions.
+/// Checks a certificate that is a trust anchor, for example its validity period and its critical extensions. webpki makes these checks only
+/// on the other certificates of a chain.
 fn check_trusted(
     certificate: &X509Certificate<'_>,
     usage: Usage,

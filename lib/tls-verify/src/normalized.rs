@@ -1,7 +1,7 @@
-//! Copies of certificates in a form that webpki accepts where Go accepts the original.
+//! Makes normalized copies of certificates, so that webpki accepts a copy wherever Go's X.509 verifier accepts the original.
 //!
-//! A copy has version 3, and lacks the extensions that Go treats differently. webpki makes every other check on the copy (path,
-//! validity, name constraints), and the issuer's signature is verified over the original.
+//! A copy has X.509 version 3, and lacks the extensions that Go treats differently from webpki. The issuer's signature is verified over the
+//! original. webpki makes every other check (path, validity, name constraints) on the copy.
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -14,13 +14,13 @@ const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 const VERSION_3: &[u8] = &[VERSION, 3, 0x02, 1, 2];
 
-/// The last arc of an extension's OID below 2.5.29.
+/// The last number of the OID of an X.509 extension, which follows the prefix 2.5.29.
 pub(super) type ExtensionId = u8;
 pub(super) const BASIC_CONSTRAINTS: ExtensionId = 19;
 pub(super) const CERTIFICATE_POLICIES: ExtensionId = 32;
 pub(super) const EXTENDED_KEY_USAGE: ExtensionId = 37;
 
-/// A copy of a certificate in a form that webpki accepts wherever Go accepts the original.
+/// A copy of a certificate, normalized so that webpki accepts it whenever Go's certificate verification accepts the original.
 #[derive(Debug)]
 pub(super) struct Normalized<'a> {
     pub(super) copy: CertificateDer<'static>,

@@ -1,4 +1,4 @@
-//! Verifies servers by CAs that are replaced while connections are made, as in a CA rotation.
+//! Verifies server certificates against a set of CAs that can be replaced at run time, as in a CA rotation.
 
 use std::sync::Arc;
 

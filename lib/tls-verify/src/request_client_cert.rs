@@ -1,7 +1,8 @@
-//! Go's `RequestClientCert`: the handshake asks for a client certificate, and each request verifies it.
+//! The equivalent of the TLS mode `RequestClientCert` in Go: the handshake asks for a client certificate without verifying it, and the
+//! certificate is verified for each request instead.
 //!
-//! As upstream, a client with an unknown or expired certificate gets a 401, or is authenticated by its bearer token, instead
-//! of a failed handshake.
+//! So, as in upstream, a client with an unknown or expired certificate does not fail the handshake. It gets a 401, or is authenticated by
+//! its bearer token.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{

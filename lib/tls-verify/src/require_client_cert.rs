@@ -1,4 +1,5 @@
-//! Go's `RequireAndVerifyClientCert`: the handshake fails unless the client has a certificate of a trusted CA.
+//! A client certificate verifier that behaves like `RequireAndVerifyClientCert` in Go's TLS library: the handshake fails unless the client
+//! has a certificate from a trusted CA.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};

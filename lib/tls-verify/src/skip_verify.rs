@@ -1,4 +1,5 @@
-//! Go's `InsecureSkipVerify`: for probes, the proxy to pods, and an APIService with `insecureSkipTLSVerify`.
+//! A TLS verifier that accepts any server certificate, like Go's `InsecureSkipVerify`. It is used for probes, the proxy to pods, and an
+//! APIService with `insecureSkipTLSVerify`.
 
 use std::sync::Arc;
 

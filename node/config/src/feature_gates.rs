@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_gates_that_may_differ_from_the_cluster_give_a_warning() {
+    fn kubelet_gate_gives_a_warning_only_if_it_is_unsupported_or_set_for_the_whole_cluster() {
         assert_eq!(without_effect("NodeSwap=true,EventedPLEG=false"), None);
         for (list, expected) in [
             ("NodeSwap=false", "NodeSwap cannot be switched off"),

@@ -174,7 +174,7 @@ fn merge(
 }
 
 impl Field {
-    /// Converts the field to a given value, or returns `None` if the value requests the default.
+    /// Converts this field of a configuration file to an explicitly set value. Returns `None` if the field's value stands for the default.
     fn given(&self) -> Result<Option<Given>> {
         let Self { row, value, file } = self;
         let source = format!("{} in {}", row.field, file.display());

@@ -11,7 +11,7 @@ pub struct Flag {
     pub name: &'static str,
     pub value_name: &'static str,
     pub help: &'static str,
-    /// The section of `--help`.
+    /// The heading under which `--help` lists the flag.
     pub heading: &'static str,
     pub syntax: Syntax,
     row: &'static Row,

@@ -1,7 +1,8 @@
-//! The kubelet's settings. One table gives Xebec's flags, `--kubelet-arg`, the fields of a KubeletConfiguration, and `/configz`.
+//! The kubelet's settings. One table defines Xebec's flags, `--kubelet-arg`, the fields of a KubeletConfiguration, and `/configz`.
 //!
-//! Later sources win: defaults, the file, the drop-in files, `--kubelet-arg`, Xebec's own flags. Every value is brought into the
-//! syntax of a flag first, so it has one parser.
+//! The sources of a setting are, from lowest to highest precedence: the defaults, the configuration file, the drop-in files,
+//! `--kubelet-arg`, and Xebec's own flags. Every value is first converted to the syntax of a flag, so that each setting needs only one
+//! parser.
 //!
 //! Upstream: `cmd/kubelet/app/options`, `pkg/kubelet/apis/config/validation`.
 
@@ -80,11 +81,11 @@ enum Effect {
     Only(&'static [&'static str], &'static str, Otherwise),
 }
 
-/// How the agent's start reacts to an unsupported value of a setting.
+/// What the agent does at startup if a setting has an unsupported value.
 #[derive(Debug, PartialEq, Eq)]
 enum Otherwise {
     Warn,
-    /// The start fails, because ignoring the value would be unsafe.
+    /// The agent refuses to start, because ignoring the unsupported value would be unsafe.
     Refuse,
 }
 
@@ -231,7 +232,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Applies the defaults that depend on other settings.
+    /// Applies the defaults that depend on other settings. `is_given` returns whether the user has set the named field explicitly.
     fn complete(&mut self, is_given: impl Fn(&str) -> bool) -> Result<()> {
         let config = &mut self.config;
         if self.merge_default_eviction_settings {
@@ -297,7 +298,7 @@ impl Settings {
         }
     }
 
-    /// The notices that are logged as warnings.
+    /// Returns the messages about the settings that must be logged as warnings.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         self.notices.iter().filter_map(|notice| match notice {
             Notice::Warning(line) => Some(line.as_str()),
@@ -305,7 +306,8 @@ impl Settings {
         })
     }
 
-    /// The fields of a KubeletConfiguration that take effect. As in Go, empty ones are left out.
+    /// Returns these settings as the fields of a KubeletConfiguration. Only the fields that have an effect in Xebec are included. As in
+    /// upstream's serialization, empty fields are left out.
     pub fn fields(&self) -> Map<String, Value> {
         let fields = Row::all().filter_map(|row| {
             let Effect::Sets(_, access) = &row.effect else {

@@ -1,4 +1,4 @@
-//! Converts a setting between its two forms: the text of a flag, and the value in a KubeletConfiguration. Pure.
+//! Converts a setting between its two forms: the text of a flag, and the value in a KubeletConfiguration. It does no I/O.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Map, Value, json};
@@ -14,13 +14,13 @@ pub enum Syntax {
     List,
     /// `a=1,b=2` in a flag, with this character between key and value, and a map in a file.
     Pairs(char),
-    /// Key-value pairs that accumulate across all sources.
+    /// Key-value pairs, which are merged from all sources of settings instead of replacing each other.
     Labels,
     /// `KEY=VALUE:EFFECT,…` in a flag, and a list of objects in a file.
     Taints,
-    /// `PRIORITY=SECONDS,…` in a flag, and a list of objects in a file.
+    /// Grace periods by pod priority. They are written as `PRIORITY=SECONDS,…` in a flag, and as a list of objects in a configuration file.
     Priorities,
-    /// A value of any form, which is not parsed, but only checked for being empty.
+    /// A value of any form. It is not parsed: the only thing examined is whether it is empty.
     Any,
 }
 
@@ -125,7 +125,8 @@ pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
     all.filter(|item| !item.is_empty())
 }
 
-/// Returns the key and the value of each item. The value is `None` for an item that lacks the separator `sign`.
+/// Splits a comma-separated list, and returns the key and the value of each item. `sign` separates key and value; the value is `None` for
+/// an item without it.
 pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Option<&str>)> {
     items(text).map(move |item| match item.split_once(sign) {
         Some((key, value)) => (key.trim(), Some(value.trim())),

@@ -69,7 +69,7 @@ const fn row(
     }
 }
 
-/// Returns the names of a setting whose flag has the same name in Xebec as in the kubelet.
+/// Returns the three names of a setting whose flag has the same name in Xebec as in the kubelet: `field`, followed by `flag` twice.
 const fn same(field: &'static str, flag: &'static str) -> [&'static str; 3] {
     [field, flag, flag]
 }

@@ -53,7 +53,7 @@ fn of_file(text: &str) -> Result<Settings> {
 }
 
 #[test]
-fn later_sources_win_and_labels_and_taints_add_up() {
+fn later_setting_sources_override_earlier_ones_but_labels_and_taints_accumulate() {
     let files = [
         (
             "k",

@@ -6,10 +6,10 @@ use anyhow::{Context, Result};
 
 use super::{Effect, LabelRules, Settings, add_argument, file};
 
-/// The result of [`translate`].
+/// The result of [`translate`]: the Xebec flags that correspond to a kubelet's settings, with notes and the unsupported settings.
 #[derive(Debug, Default)]
 pub struct Translated {
-    /// The names and values of Xebec's flags.
+    /// The Xebec flags that the kubelet's flags and files translate to, as names and values.
     pub flags: Vec<(&'static str, String)>,
     pub notes: Vec<String>,
     pub unsupported: Vec<String>,

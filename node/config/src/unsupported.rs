@@ -1,6 +1,6 @@
-//! The remaining fields and flags of the kubelet: why each is not needed, or what to do instead.
+//! The kubelet's fields and flags that Xebec does not support, each with the reason why it is not needed, or with what to do instead.
 //!
-//! k3s starts with them, and so does Xebec, with a warning. Only a setting that would be unsafe to ignore is rejected.
+//! k3s starts when they are set, and so does Xebec, with a warning. Only a setting that would be unsafe to ignore is rejected.
 
 use super::{Effect, Otherwise, Row, Syntax};
 

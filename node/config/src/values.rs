@@ -1,4 +1,4 @@
-//! Parses the values of settings from the text of flags, and formats them again. Pure, except for paths.
+//! Parses the values of settings from the text of flags, and formats them again. It does no I/O, except when it parses file paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -27,15 +27,16 @@ pub fn parse(text: &str) -> Result<(Value, Value)> {
     Ok((typed, written))
 }
 
-/// Parses `text` again, guided by its earlier parse `typed`, and keeps every number and boolean as the string that was written.
+/// Parses the YAML `text` a second time, and keeps every number and boolean as the string that was written. `typed` is the result of the
+/// first parse, and guides the second.
 fn as_written(text: &str, typed: &Value) -> Result<Value, serde_saphyr::Error> {
     serde_saphyr::with_deserializer_from_str(text, |document| {
         TypedSeed(typed).deserialize(document)
     })
 }
 
-/// A deserialization seed that follows an already parsed value. The parser gives a scalar's text only to a caller that knows that a scalar
-/// comes next.
+/// A deserialization seed for parsing a YAML document a second time, guided by the value from the first parse. The guide is needed because
+/// the parser returns a scalar's original text only to a caller that knows that a scalar comes next.
 struct TypedSeed<'a>(&'a Value);
 
 impl<'de> DeserializeSeed<'de> for TypedSeed<'_> {

@@ -39,7 +39,7 @@ pub fn check(health: &Health) -> Check {
     health.check(CHECK, fix)
 }
 
-/// The clients of a running agent.
+/// The API clients of a running agent.
 pub struct Clients {
     /// The client for all requests except heartbeats.
     pub general: kube::Client,
@@ -89,8 +89,8 @@ struct Checks {
 }
 
 impl Checks {
-    /// Fails the health check of requests after a request timed out. It does nothing while heartbeats fail too, because their check then
-    /// reports the cause.
+    /// Marks the health check for API requests as failed, because `request` timed out. It does nothing while heartbeats fail too, because
+    /// the health check for heartbeats then reports the cause.
     fn timed_out(&self, request: &str) {
         if self.heartbeats.passes() {
             self.requests.fail(format_args!(
@@ -139,7 +139,7 @@ pub async fn with_heartbeat_timeout<T>(
     outcome.map_err(late)?
 }
 
-/// Fails the check for a failed request for `what`, with advice that suits the error.
+/// Marks the health check as failed because an API request has failed, with advice that suits the error. `what` names what was requested.
 pub fn report(check: &Check, what: &str, error: &kube::Error) {
     let cause = message(error);
     // rustls reports these only as text, once they have passed through hyper.

@@ -1,5 +1,5 @@
-//! Exponential backoff as in the kubelet: the delay doubles with each failure, and is reset after a long time without one. Pure: the time
-//! is passed in.
+//! Exponential backoff as in the kubelet: the delay doubles with each failure, and is reset after a long time without one. It does no I/O,
+//! and the caller passes in the current time.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/flowcontrol/backoff.go`.
 
@@ -11,7 +11,7 @@ pub(crate) const INITIAL: SignedDuration = SignedDuration::from_secs(10);
 /// The longest delay.
 pub const MAX: SignedDuration = SignedDuration::from_secs(300);
 
-/// The backoff of one thing that may fail again and again.
+/// The retry backoff of one operation that may fail repeatedly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     delay: SignedDuration,
@@ -41,7 +41,7 @@ impl Backoff {
         (until > now).then_some(until)
     }
 
-    /// The present delay.
+    /// Returns the current backoff delay.
     pub fn delay(&self) -> SignedDuration {
         self.delay
     }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_up_to_five_minutes_and_resets_after_ten() {
+    fn backoff_doubles_up_to_five_minutes_and_resets_after_ten_minutes_without_a_failure() {
         let mut backoff = Backoff::next(None, at(0), at(0));
         let mut seen = vec![format_duration(backoff.delay())];
         for i in 1..7 {

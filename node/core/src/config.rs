@@ -27,7 +27,7 @@ use crate::sysctls::UnsafeSysctls;
 pub const DEFAULT_KUBELET_PORT: u16 = 10250;
 /// Port of the loopback health endpoint, as the kubelet's.
 pub const DEFAULT_HEALTHZ_PORT: u16 = 10248;
-/// Port of the service proxy's health, as kube-proxy's.
+/// The default port of the service proxy's health endpoint, the same as in kube-proxy.
 pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
 
 /// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
@@ -40,7 +40,7 @@ pub enum Pem {
 }
 
 impl Pem {
-    /// The PEM text.
+    /// Returns the PEM text, reading it from its file if it is not inline.
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match self {
             Pem::Path(path) => std::fs::read(path)
@@ -86,7 +86,8 @@ impl std::fmt::Display for NodeTaint {
     }
 }
 
-/// Decodes, defaults and validates the manifest of a static pod, for the node of that name.
+/// A function that reads a static pod's manifest from a file, and decodes, defaults and validates it. Its arguments are the file's path and
+/// the node's name.
 pub type ReadStaticPod =
     fn(
         &std::path::Path,
@@ -123,7 +124,8 @@ pub struct AgentConfig {
     /// The function that applies the API server's decoding, defaulting and validation to a static pod. This crate does not know those
     /// rules.
     pub read_static_pod: ReadStaticPod,
-    /// The encoder for the pods API. This crate does not know the numbers of a pod's fields.
+    /// The function that encodes a pod as protobuf for the node's pods API. The caller supplies it, because this crate does not know the
+    /// protobuf field numbers of a pod.
     pub encode_pod: EncodePod,
     /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
@@ -135,7 +137,7 @@ pub struct AgentConfig {
     pub resolv_conf: Option<PathBuf>,
     /// `DATA_DIR/agent`: pods' volumes, the runtime's state, image archives.
     pub data_dir: PathBuf,
-    /// `unix:///path` of a CRI runtime. None: the agent starts and supervises its own containerd.
+    /// The endpoint of an external CRI runtime, as `unix:///path`. If it is `None`, the agent starts and supervises its own containerd.
     pub container_runtime_endpoint: Option<String>,
     /// The port of the TLS listener that the API server connects to.
     pub kubelet_port: u16,
@@ -167,7 +169,7 @@ pub struct AgentConfig {
     pub dns: bool,
     /// Whether to announce the addresses of LoadBalancer Services.
     pub load_balancer: bool,
-    /// Which firewall the service proxy writes.
+    /// The packet filter, nftables or iptables, for which the service proxy writes its rules.
     pub proxy_mode: ProxyMode,
     /// The settings that the agent has in common with a kubelet.
     pub kubelet: KubeletConfig,
@@ -179,7 +181,8 @@ pub struct AgentConfig {
     pub configz: serde_json::Map<String, serde_json::Value>,
     /// The sysctls that pods may set besides the safe ones.
     pub allowed_unsafe_sysctls: UnsafeSysctls,
-    /// Whether to stop replaceable pods when no master has been reachable for as long as the cluster waits before it replaces them.
+    /// Whether the node stops its own pods when it is cut off from all masters. This applies to the pods that the cluster replaces
+    /// elsewhere, once the time has passed after which the cluster would replace them.
     pub self_fence: bool,
     /// The key file for the objects that `--offline-start` stores on disk, from which pods start after a reboot without a master.
     pub offline_key_file: Option<PathBuf>,
@@ -192,7 +195,8 @@ pub struct AgentConfig {
 }
 
 impl AgentConfig {
-    /// A configuration with every default, for an agent that joins `server` as `node_name`.
+    /// Creates a configuration for an agent that connects to `server` as the node `node_name`. All settings that are not parameters have
+    /// their defaults.
     pub fn new(
         server: impl Into<String>,
         server_ca: Pem,

@@ -10,7 +10,7 @@ use node_io::async_fd;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-/// Space for several events; each needs at most 16 bytes and a file name.
+/// The size of the buffer for reading inotify events. It holds several events, each of which needs at most 16 bytes and a file name.
 const BUFFER_BYTES: usize = 4096;
 
 /// The changes in a watched directory since they were last read.
@@ -35,7 +35,7 @@ impl DirWatch {
         Ok(DirWatch { fd: async_fd(fd)? })
     }
 
-    /// Also watches this directory, until it is removed.
+    /// Adds `dir` to the directories that are watched for `events`. The watch ends when the directory is removed.
     pub fn add(&self, dir: &Path, events: WatchFlags) -> std::io::Result<()> {
         Ok(inotify::add_watch(self.fd.get_ref(), dir, events).map(drop)?)
     }

@@ -9,12 +9,12 @@ pub enum AgentError {
     /// The list of API servers is empty, or an entry is not of the form `https://HOST:PORT`.
     #[error("API server address {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
-    /// A certificate or key cannot be read or does not fit.
+    /// A certificate or key cannot be read or cannot be used.
     #[error("TLS identity: {what}: {source}")]
     Identity {
         /// The part of the TLS identity that cannot be used.
         what: &'static str,
-        /// The reason why the container runtime cannot be set up.
+        /// The reason why the certificate or key cannot be used.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -78,7 +78,8 @@ impl AgentError {
     }
 }
 
-/// Several errors in one line, as `utilerrors.Aggregate` prints them: each distinct message once, in brackets if there are several.
+/// Formats several errors in one line, as upstream's `utilerrors.Aggregate` does. Each distinct message appears once, and the list is in
+/// brackets if there are several.
 pub fn aggregate(errors: &[impl std::error::Error]) -> String {
     let mut messages = Vec::new();
     for message in errors.iter().map(ToString::to_string) {

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::tasks::Tasks;
 use crate::{api, spec};
 
-/// The delay between two tries to write an Event, as the kubelet's.
+/// The delay between two attempts to write an Event. It is the same as the kubelet's.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The number of Events that are written concurrently. Each write waits for a round trip and a master's disk, so serial writes fall far
 /// behind the pod statuses when many pods change.

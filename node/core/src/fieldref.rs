@@ -1,4 +1,4 @@
-//! The downward API: fields of a pod and resources of its containers as text. Pure.
+//! The downward API: formats the fields of a pod and the resources of its containers as text. It does no I/O.
 //!
 //! Upstream: `pkg/fieldpath`, `pkg/api/v1/resource`.
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_quoted_as_go_does() {
+    fn text_is_quoted_like_strconv_quote_in_the_go_language() {
         for (text, quoted) in [
             ("สวัสดี नमस्ते ❤️ it's", r#""สวัสดี नमस्ते ❤️ it's""#),
             ("a\"b\\c", r#""a\"b\\c""#),

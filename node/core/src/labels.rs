@@ -9,19 +9,19 @@ pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 /// Label: the container's name in the pod.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// Annotation: a hash over the container's spec, to see that it changed.
+/// The container annotation with a hash of the container's spec, which is used to detect that the spec has changed.
 pub const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 /// Annotation: how often this container was started before.
 pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
-/// Annotation: where the container may write its termination message.
+/// The container annotation that holds the path at which the container may write its termination message.
 pub const TERMINATION_MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
 /// The annotation that holds the container's termination message policy: `File` or `FallbackToLogsOnError`.
 pub const TERMINATION_MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
 /// Annotation: the pod's grace period, in seconds, for a pod whose API object is gone.
 pub const POD_TERMINATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
-/// Annotation: the pod's deletion grace period, in seconds.
+/// The annotation that holds the pod's deletion grace period, in seconds.
 pub const POD_DELETION_GRACE: &str = "io.kubernetes.pod.deletionGracePeriod";
-/// Annotation: the container's preStop hook, as JSON, for a pod whose API object is gone.
+/// The annotation that holds a container's preStop hook as JSON, so that the hook can still run when the pod's API object is gone.
 pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
 /// Annotation: the container's ports, as JSON.
 pub const PORTS: &str = "io.kubernetes.container.ports";

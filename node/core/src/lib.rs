@@ -1,5 +1,5 @@
 //! What all parts of the node agent share: configuration, tasks, the API client, Events, metrics, accessors of a pod's spec, and mounts.
-//! It must not know the container runtime.
+//! This crate must not depend on the container runtime.
 
 pub mod api;
 pub mod backoff;

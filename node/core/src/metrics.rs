@@ -1,5 +1,4 @@
-//! The agent's own metrics, under the names that the kubelet and Go's API client have for it, so that
-//! dashboards and alerts for them fit.
+//! The agent's own metrics. They have the same names as those of the kubelet and client-go, so that existing dashboards and alerts work.
 //!
 //! Upstream: `pkg/kubelet/metrics`.
 
@@ -158,7 +157,7 @@ pub fn pod_worked(operation_type: &'static str, took: Duration) {
         .observe(took.as_secs_f64());
 }
 
-/// Records how long a pod took to run for the first time.
+/// Records the time from a pod's `startTime` until its phase became `Running`.
 pub fn pod_started(took: Duration) {
     POD_START.with([]).observe(took.as_secs_f64());
 }
@@ -173,7 +172,7 @@ pub fn relisted(begun: Instant) {
     }
 }
 
-/// Records a successful or failed volume setup.
+/// Records the duration and outcome of a volume setup in the storage metrics.
 pub fn volume_set_up(plugin: &str, ok: bool, took: Duration) {
     let status = if ok { "success" } else { "fail-unknown" };
     let plugin = format!("kubernetes.io/{plugin}");

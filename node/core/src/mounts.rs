@@ -1,7 +1,8 @@
 //! Reads the mount table, creates bind mounts and unmounts. Binding and unmounting are idempotent.
 //!
-//! A bind mount of a host's directory is a peer of the host's mount. Disks that the host mounts in that directory appear in the bind mount
-//! too, and unmounting such a copy unmounts the host's disk. No unmount here propagates in that way (ADR 0102).
+//! A bind mount of a host directory shares mount propagation with the host's mount. Disks that the host mounts in that directory appear in
+//! the bind mount too, and unmounting such a copy would also unmount the host's disk. This module prevents its unmounts from propagating to
+//! the host (ADR 0102).
 
 mod error;
 
@@ -199,8 +200,8 @@ fn unmount_trees(mounts: &[Mount]) -> Result<(), MountError> {
     outcome
 }
 
-/// Removes a mount point from a mount namespace in which nothing is mounted on it. The kernel then detaches what is mounted there in
-/// all other namespaces, and propagates nothing (`mount_namespaces(7)`).
+/// Removes a busy mount point, by working in a new mount namespace in which nothing is mounted on it. The kernel then detaches what is
+/// mounted there in all other namespaces, and propagates nothing (`mount_namespaces(7)`).
 fn remove_busy_mount_point(point: &Path) -> Result<(), MountError> {
     // The directory has several paths if the data directory is a bind mount.
     let is_here = |mount: &Mount| {
@@ -339,7 +340,8 @@ mod tests {
         assert!(from.join("file").exists());
     }
 
-    /// In each script of this test, `host` is the host's directory, and `data/pod/v` is a pod's mount of that directory.
+    /// Checks that unmounting a pod's volume leaves the host's disks mounted. In each of the test's scripts, `host` is the host's
+    /// directory, and `data/pod/v` is a pod's mount of that directory.
     #[test]
     fn unmounting_a_pod_volume_leaves_the_host_disks_mounted() {
         if !nix::unistd::geteuid().is_root() {

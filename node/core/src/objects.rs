@@ -30,10 +30,10 @@ pub use list::WatchedList;
 pub use references::references;
 pub use sources::{SourceCache, Sources};
 
-/// How long the initial sync of an object may take, as the kubelet's.
+/// How long the initial sync of an object may take. The value is the same as the kubelet's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The error that the cache cannot tell whether an object exists, with the kubelet's message.
+/// The reason why the cache cannot tell whether an object exists. The messages are the same as the kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     #[error("object \"{namespace}\"/\"{name}\" not registered")]
@@ -51,7 +51,7 @@ struct Entry<K> {
     _watching: DropGuard,
 }
 
-/// Watched objects of one kind.
+/// A cache of individually watched API objects of the kind `K`, keyed by namespace and name.
 pub struct Objects<K> {
     client: kube::Client,
     entries: Mutex<HashMap<(String, String), Entry<K>>>,
@@ -111,7 +111,8 @@ where
         });
     }
 
-    /// Returns the cached object if it exists, or an error if that is not known yet.
+    /// Returns the cached object, or `None` if it does not exist. Fails if the object is not being watched, or if its watch does not sync
+    /// in time.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, CacheError> {
         let key = (namespace.to_string(), name.to_string());
         let receiver = self.entries.lock().get(&key).map(|e| e.value.clone());

@@ -1,4 +1,4 @@
-//! The pods of the node, for the parts below the pod workers: garbage collection, statistics, devices and eviction.
+//! An interface to the node's pods for the components that the pod workers depend on: garbage collection, statistics, devices and eviction.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Requests and limits of containers and pods in the kernel's terms: CPU shares and quota, QoS class, OOM score. Pure.
+//! Converts the requests and limits of containers and pods to CPU shares and quota, a QoS class and an OOM score. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm`, `pkg/kubelet/qos`.
 
@@ -25,9 +25,9 @@ pub use throttling::Throttling;
 pub const CPU_PERIOD_US: i64 = 100_000;
 /// The smallest quota that the kernel takes, in microseconds.
 const MIN_QUOTA_US: i64 = 1000;
-/// The fewest shares that the kernel takes.
+/// The minimum number of cgroup CPU shares that the kernel accepts.
 const MIN_SHARES: i64 = 2;
-/// The most shares that the kernel takes.
+/// The maximum number of cgroup CPU shares that the kernel accepts.
 const MAX_SHARES: i64 = 262_144;
 
 fn get(map: &Option<BTreeMap<String, Quantity>>, name: &str) -> Option<Quantity> {

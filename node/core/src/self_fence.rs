@@ -1,9 +1,11 @@
-//! Self-fencing: when no master is reachable, terminates this node's pods before the cluster starts replacements.
+//! Self-fencing: when no master is reachable, the node terminates its pods before the cluster starts replacements for them.
 //!
-//! The cluster counts from the last renewal of the node's Lease: it waits for the node grace period, then for as long as the pod tolerates
-//! an unreachable node, then deletes the pod and creates another. The node counts from when it sent the last successful renewal, which is
-//! earlier, and does not wait for the grace period, so its pods have terminated by then. Pods that tolerate an unreachable node
-//! indefinitely, such as those of DaemonSets, keep running. This module must not know how pods are terminated.
+//! The cluster measures time from the last renewal of the node's Lease. It waits for the node grace period, then for as long as the pod
+//! tolerates an unreachable node, and then deletes the pod and creates another. The node measures time from when it sent the last
+//! successful renewal, which is earlier, and does not wait for the grace period. So its pods have terminated before they are replaced.
+//!
+//! Pods that tolerate an unreachable node indefinitely, such as those of DaemonSets, keep running. This module must not depend on how pods
+//! are terminated.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,11 +20,11 @@ use parking_lot::Mutex;
 pub const ANNOTATION: &str = "xebec.io/self-fence";
 /// The status reason of a pod that was terminated by self-fencing.
 pub const REASON: &str = "NodeUnreachable";
-/// The minimum time without contact before any pod is fenced. A Lease is valid for as long, and a short outage of the masters must not
-/// terminate pods.
+/// The minimum time without contact with a master before a self-fencing node terminates any pod. It equals the duration of the node's
+/// Lease, and ensures that a short outage of the masters terminates no pods.
 const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
-/// The safety margin that is subtracted from the contact time when only the Node could be read. The Node may be marked unreachable a moment
-/// later, without the grace period that follows a Lease renewal.
+/// The safety margin that is subtracted from the time of the last contact with a master, if that contact was only a read of the Node and
+/// not a Lease renewal. A read does not restart the node's grace period, so the Node may be marked unreachable a moment later.
 const MARGIN: Duration = Duration::from_secs(20);
 
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -42,8 +44,8 @@ impl Contact {
         *self.0.lock() = requested_at;
     }
 
-    /// Records that the Node could be read at `requested_at` although the Lease renewal was rejected. This counts as contact until the
-    /// cluster marks the Node unreachable, since its pods are not replaced before that.
+    /// Records that a read of the Node, sent at `requested_at`, has succeeded although the Lease renewal was rejected. This counts as
+    /// contact with the cluster until the cluster marks the Node unreachable, because the node's pods are not replaced before that.
     pub fn read_node(&self, node: &Node, requested_at: Instant) {
         let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
         let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn toleration_time_is_computed_as_the_cluster_does() {
+    fn the_node_computes_the_unreachable_toleration_time_as_the_control_plane_does() {
         let usual = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
         let forever = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
         check(&json!([]), Some(0));

@@ -15,7 +15,8 @@ pub struct Shutdown {
     requested: watch::Sender<bool>,
     /// Whether the agent's service itself is being stopped, which logind cannot cancel.
     is_final: Arc<AtomicBool>,
-    /// How long stopping the pods may take. `None` once they have stopped, and while a shutdown would not stop them.
+    /// How long a shutdown may take to stop the pods. It is `None` once the pods have stopped, and also while a shutdown would leave them
+    /// running.
     pub pending: watch::Sender<Option<Duration>>,
     /// On a master, the masters that are alive.
     masters: Option<watch::Receiver<BTreeMap<String, SocketAddr>>>,
@@ -30,7 +31,7 @@ impl Shutdown {
         }
     }
 
-    /// How long [`Self::stop_pods`] takes at most; none if it has nothing to do.
+    /// Returns the maximum time that [`Self::stop_pods`] takes, or `None` if that call has nothing to do.
     pub fn timeout(&self) -> Option<Duration> {
         *self.pending.borrow()
     }

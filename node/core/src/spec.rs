@@ -1,4 +1,4 @@
-//! Accessors of a pod's spec that several modules share. Pure.
+//! Accessors of a pod's spec that several modules share. They do no I/O.
 
 pub mod ephemeral;
 
@@ -45,7 +45,8 @@ pub fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
     Some(pod.metadata.annotations.as_ref()?.get(key)?.as_str())
 }
 
-/// Returns whether the pod is a static pod from a file. Anybody can put the annotation on an API pod, but an API pod has a resourceVersion.
+/// Returns whether the pod is a static pod from a file. The config source annotation alone does not prove that, because anybody can put it
+/// on a pod in the API. So the pod must also lack a resourceVersion, which every pod from the API has.
 pub fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none() && annotation(pod, CONFIG_SOURCE) == Some("file")
 }
@@ -181,7 +182,8 @@ pub fn restarts_when_unhealthy(pod: &Pod, container: &core::Container) -> bool {
     policy.unwrap_or(restart_policy(pod)) != "Never"
 }
 
-/// The grace period that the pod was deleted with or asks for, in seconds.
+/// Returns the pod's grace period in seconds: its `deletionGracePeriodSeconds` if set, or else its `terminationGracePeriodSeconds`, or else
+/// 30.
 pub fn grace_period_seconds(pod: &Pod) -> i64 {
     pod.metadata
         .deletion_grace_period_seconds

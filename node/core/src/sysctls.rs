@@ -1,4 +1,4 @@
-//! The sysctls that pods may set: the safe ones, which affect no other pod, and those that `--allowed-unsafe-sysctls` adds. Pure.
+//! The sysctls that pods may set: the safe ones, which affect no other pod, and those that `--allowed-unsafe-sysctls` adds. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/sysctl`.
 

@@ -36,7 +36,8 @@ impl Tasks {
         (tasks, ended)
     }
 
-    /// Runs `start` with a clone of `state`, and restarts it whenever it ends or panics. It is dropped at shutdown.
+    /// Spawns the task that `start` creates from a clone of `state`, and restarts the task whenever it ends or panics. The task is dropped
+    /// at shutdown.
     pub fn keep_running<S, F>(
         &self,
         name: &'static str,
@@ -52,7 +53,8 @@ impl Tasks {
         self.tracker.spawn(check.keep_running(stop, start));
     }
 
-    /// As [`Self::keep_running`], for a task that gets the cancellation token and shuts down gracefully.
+    /// Runs a task and restarts it like [`Self::keep_running`]. The task also receives the cancellation token, so that it can shut down
+    /// gracefully.
     pub fn supervise<S, F>(
         &self,
         name: &'static str,

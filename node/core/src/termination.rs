@@ -11,13 +11,13 @@ use std::time::Duration;
 use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-/// The status reason of evicted pods, whose containers and logs are removed with them to free the disk.
+/// The status reason of an evicted pod. The containers and logs of such a pod are removed to free disk space.
 const EVICTED: &str = "Evicted";
 
 /// The node's decision to terminate a pod and mark it Failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Termination {
-    /// `status.reason`. With `Evicted`, the pod's containers and logs are removed too.
+    /// The pod's `status.reason`. If it is `Evicted`, the pod's containers and logs are removed too.
     pub reason: String,
     /// The message for the terminated pod's `status.message`.
     pub message: String,
@@ -26,7 +26,7 @@ pub struct Termination {
     pub disruption: Option<Disruption>,
 }
 
-/// The condition `DisruptionTarget`, which appears together with the final phase.
+/// The reason and message of a pod's `DisruptionTarget` condition, which is added to the status together with the pod's final phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disruption {
     pub reason: String,

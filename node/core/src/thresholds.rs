@@ -1,7 +1,8 @@
-//! Eviction signals, and the amounts that `--eviction-hard`, `--eviction-soft` and the minimum reclaim set for them. Pure.
+//! Eviction signals, and the amounts that `--eviction-hard`, `--eviction-soft` and the minimum reclaim set for them. This module does no
+//! I/O.
 //!
 //! Source: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>. The default disk threshold is that of k3s and
-//! not the kubelet's (10 %, and 15 % for images), because small disks still have room to work with less than a tenth free.
+//! not the kubelet's (10 %, and 15 % for images), because a small disk is still usable with less than a tenth free.
 //!
 //! Upstream: `pkg/kubelet/eviction/helpers.go`.
 
@@ -149,7 +150,8 @@ impl Thresholds {
         all.filter(move |(_, amount)| !off.contains(amount))
     }
 
-    /// The threshold of a signal whose capacity is `all`; 0 if it has none.
+    /// Returns the eviction threshold of `signal` as an absolute amount, or 0 if the signal has no threshold. `all` is the resource's total
+    /// capacity, to which a percentage refers.
     pub fn of(&self, signal: Signal, all: u64) -> u64 {
         let found = self.active().find(|(named, _)| *named == signal);
         found.map_or(0, |(_, amount)| amount.of(all))
@@ -229,7 +231,8 @@ fn write(all: &[(Signal, Amount)], operator: char, f: &mut Formatter<'_>) -> fmt
     Ok(())
 }
 
-/// An amount as the API writes quantities: bytes with the largest binary suffix that fits exactly.
+/// Formats an amount of `resource` as a Kubernetes quantity. Amounts of memory and disk get the largest binary suffix that divides them
+/// exactly.
 pub fn quantity(resource: Resource, mut units: u64) -> String {
     let mut suffix = "";
     if matches!(resource, Resource::Memory | Resource::Disk) {
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strictest_threshold_of_a_resource_counts() {
+    fn strictest_of_several_thresholds_for_a_resource_applies() {
         let hard: Thresholds = "nodefs.available<10%, imagefs.available<1Gi"
             .parse()
             .expect("valid");

@@ -1,4 +1,5 @@
-//! rustls configurations from PEM: the agent's client side and its listener. Knows certificates and nothing else.
+//! Builds rustls configurations from PEM, for the agent's client connections and for its listener. This module deals only with
+//! certificates.
 
 mod master;
 
@@ -67,7 +68,8 @@ fn master_verifier(ca: &Pem) -> Result<master::MasterVerifier, AgentError> {
     Ok(master::MasterVerifier(verifier))
 }
 
-/// A client that accepts only the masters of the cluster with this CA, at whatever address it reaches them.
+/// Returns a TLS client configuration that accepts only the certificates of this cluster's masters, which `ca` must have signed, regardless
+/// of the address that is dialled.
 pub fn master_client(ca: &Pem) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, AgentError> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()

@@ -1,4 +1,4 @@
-//! The reason and message with which a status explains a delay.
+//! Defines the reason and message with which a container's status explains why the container is waiting.
 
 /// The reason and message with which a container's status explains why it is not running.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -85,7 +85,7 @@ pub async fn bind_with_retry(address: SocketAddr, what: &str) -> TcpListener {
     }
 }
 
-/// Serves plain HTTP until `stop`.
+/// Serves plain HTTP on `listener` until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
     let speak = move |stream| speak(stream, router.clone(), |_| {});
     accept(listener, stop, speak).await;
@@ -166,7 +166,7 @@ struct Peer {
 }
 
 impl Peers {
-    /// Counts a connection; None if the peer has too many.
+    /// Counts a new connection from `address`, and returns a guard for it. Returns `None` if that address already has too many connections.
     fn enter(&self, address: IpAddr) -> Option<Peer> {
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();

@@ -1,5 +1,5 @@
-//! The I/O that the node agent and the node's network both need: HTTP listeners, processes, the host's programs, and the backoff of
-//! watches. It must not know pods, Services or the container runtime.
+//! The I/O that both the node agent and the node's network need: HTTP listeners, processes, the host's programs, and the backoff of
+//! watches. This crate must not depend on pods, Services or the container runtime.
 
 mod backoff;
 pub mod connections;

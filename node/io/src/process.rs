@@ -50,7 +50,8 @@ impl Process {
         state.is_some_and(|(_, rest)| rest.starts_with('T'))
     }
 
-    /// Waits until the process has ended. If it was started before the agent executed itself again, it is also reaped.
+    /// Waits until the process has ended. It also reaps the process if that is a child which the agent started before it re-executed
+    /// itself.
     pub async fn ended(&self) {
         // A pidfd is readable once its process has ended; an error can only mean the same.
         let _ = self.pidfd.readable().await;

@@ -15,8 +15,8 @@ const PROGRAM_DIRS: [&str; 6] = [
 /// The directory of the programs in Xebec's node archive. They take precedence over the host's, whose `mount` and `losetup` may be those of
 /// busybox.
 const ARCHIVE_DIR: &str = "/opt/xebec/libexec";
-/// The directory of the node archive's programs that are used only if the host lacks them. An older `nft` on the host may fail to read what
-/// a newer one has written.
+/// The directory of those programs from the node archive that are used only if the host lacks them. The host's own programs are preferred,
+/// because an older `nft` on the host may fail to read rules that a newer one has written.
 const ARCHIVE_FALLBACK_DIR: &str = "/opt/xebec/libexec/fallback";
 
 fn directories() -> Vec<PathBuf> {
@@ -36,7 +36,8 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// The `PATH` that containerd gets: its shim and runc are in sbin directories, which a user's `PATH` may lack.
+/// Returns the `PATH` for containerd. It includes the sbin directories, which hold containerd's shim and runc and which a user's `PATH` may
+/// lack.
 pub fn program_path() -> std::ffi::OsString {
     std::env::join_paths(directories()).expect("no part of a PATH contains a colon")
 }

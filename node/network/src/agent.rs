@@ -12,7 +12,7 @@ use crate::services::{Protocol, ServiceInfo};
 /// A port of the node that leads to a pod (`hostPort`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostPort {
-    /// The node's address, or `None` for all of them.
+    /// The node address on which the host port is served, or `None` for all addresses of the node.
     pub host_ip: Option<IpAddr>,
     /// The port on the node.
     pub host_port: u16,
@@ -24,13 +24,14 @@ pub struct HostPort {
     pub container_port: u16,
 }
 
-/// The agent's container runtime, host ports and Events.
+/// The parts of the node agent that the network code uses: the container runtime, the host ports and the recording of Events.
 #[async_trait]
 pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-    /// Adds DNS redirects to the host ports that the service proxy is given. They redirect DNS queries if another program uses port 53.
+    /// Sets the DNS redirects, which the service proxy is given in addition to the pods' host ports. They redirect DNS queries if another
+    /// program uses port 53.
     fn set_dns_redirects(&self, redirects: Vec<HostPort>);
 
     /// Returns once a pod with `hostNetwork` has declared this port.
@@ -40,7 +41,8 @@ pub trait NodeAgent: Send + Sync {
     fn record_warning(&self, about: ObjectReference, reason: &'static str, message: String);
 }
 
-/// Names an object of the core group in an Event. `kubectl describe` finds Events by the uid.
+/// Builds the reference by which an Event names an object of the core group. It includes the UID, because `kubectl describe` finds Events
+/// by it.
 pub(crate) fn reference(kind: &str, namespace: &str, name: &str, uid: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),

@@ -56,8 +56,9 @@ pub enum AnnounceError {
     Network(#[from] NetworkError),
 }
 
-/// The time until the next gratuitous ARP or neighbour advertisement. The first ones may be lost, or overtaken by a response of the
-/// former holder; the later ones repair the caches of hosts that were cut off.
+/// Returns the time until the next gratuitous ARP or neighbour advertisement for an address that this node has held for `held_for`. The
+/// first announcements are frequent, because they may be lost or overridden by a response of the former holder. The later ones repair the
+/// caches of hosts that were cut off.
 fn announcement_interval(held_for: Duration) -> Duration {
     if held_for < Duration::from_secs(5) {
         Duration::from_millis(500)

@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The shortest time between two writes.
+/// The minimum interval between two writes of a checkpoint file.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The average write rate of a checkpoint. A large checkpoint is written less often, so that a busy cluster does not wear out the disks of
-/// its nodes.
+/// The limit on the average rate at which a checkpoint file is written, in bytes per second. A large checkpoint is therefore written less
+/// often, so that a busy cluster does not wear out the disks of its nodes.
 const BYTES_PER_SECOND: u64 = 50_000;
 
 /// A JSON file in `DATA_DIR/agent/network`.

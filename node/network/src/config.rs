@@ -17,8 +17,9 @@ pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
 /// The group of the DNS process, by which rules recognize its packets. systemd leaves this id unused.
 pub(crate) const DNS_GROUP: u32 = 65_531;
 
-/// Returns the address from which the DNS of the node with this podCIDR sends to the pods of other nodes, so that NetworkPolicies can tell
-/// it from the node. It is the last address. A small IPv6 range has none, because a pod may get its last address.
+/// Returns the source address that a node's DNS server uses to send to the pods of other nodes, so that NetworkPolicies can distinguish DNS
+/// traffic from the node's other traffic. It is the last address of the node's `pod_cidr`. Returns `None` for a small IPv6 range, because a
+/// pod may get the last address of such a range.
 pub(crate) fn dns_source(pod_cidr: IpNet) -> Option<IpAddr> {
     let is_unused = pod_cidr.addr().is_ipv4() || pod_cidr.prefix_len() <= 96;
     is_unused.then(|| pod_cidr.broadcast())
@@ -42,11 +43,11 @@ pub enum Backend {
     Auto,
     /// Uses direct routes with the other node's address as the gateway.
     Routes,
-    /// Always VXLAN.
+    /// Always sends pod traffic to other nodes through VXLAN.
     Vxlan,
-    /// Always WireGuard.
+    /// Sends all pod traffic between nodes through WireGuard.
     WireGuard,
-    /// Another CNI provider makes the pod network.
+    /// The pod network is provided by another CNI provider, not by Xebec.
     None,
 }
 
@@ -73,13 +74,14 @@ pub struct Config {
     pub node_ips: Vec<IpAddr>,
     /// This node's ExternalIPs.
     pub node_external_ips: Vec<IpAddr>,
-    /// The interface towards other nodes, if it is not that of the node's address.
+    /// The name of the network interface through which other nodes are reached. With `None`, it is the interface that has the node's
+    /// address.
     pub interface: Option<String>,
-    /// The addresses of all pods.
+    /// The CIDR ranges from which all pods of the cluster get their addresses.
     pub cluster_cidrs: Vec<IpNet>,
-    /// The addresses of Services.
+    /// The CIDR ranges from which the cluster IPs of Services are allocated.
     pub service_cidrs: Vec<IpNet>,
-    /// The addresses of the cluster DNS. Without one, neither DNS nor the service proxy runs.
+    /// The addresses of the cluster DNS. If the list is empty, the node runs neither the DNS nor the service proxy.
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's domain, without a final dot.
     pub cluster_domain: String,
@@ -87,7 +89,8 @@ pub struct Config {
     pub resolv_conf: Option<PathBuf>,
     /// How packets reach the pods of other nodes.
     pub backend: Backend,
-    /// Whether to set up the bridge and the CNI configuration. An external container runtime and [`Backend::None`] have their own.
+    /// Whether the agent sets up the pod bridge and the CNI configuration. It does not with an external container runtime or with
+    /// [`Backend::None`], because those bring their own pod network.
     pub pod_network: bool,
     /// Whether the CNI plugin `bandwidth` is installed.
     pub has_bandwidth_plugin: bool,

@@ -42,7 +42,7 @@ pub(crate) const PORT: u16 = 53;
 /// `--log-level`. A binary that runs an agent must dispatch it to [`serve_cluster_dns`].
 pub const COMMAND: &str = "cluster-dns";
 
-/// Where the cluster DNS listens and what it answers for.
+/// The settings of the cluster DNS: its addresses, the cluster's domain, and its upstream resolvers.
 #[derive(Debug, Clone)]
 pub(crate) struct DnsConfig {
     /// The addresses of the cluster DNS.

@@ -13,7 +13,7 @@ pub enum NetworkError {
     NotInstalled {
         /// The program looked for.
         program: &'static str,
-        /// The Debian and Ubuntu package that has it.
+        /// The name of the Debian and Ubuntu package that provides the missing program.
         package: &'static str,
     },
     /// `firewall-cmd` failed; the text is its error message.
@@ -34,18 +34,18 @@ pub enum NetworkError {
     /// The device that leads to other nodes is down.
     #[error("the device {0} is down")]
     LinkDown(String),
-    /// The device that leads to other nodes is up, and connected to nothing.
+    /// The named network device, through which other nodes are reached, is up but has no carrier.
     #[error("the device {0} has no carrier")]
     NoCarrier(String),
-    /// The machine's own routes do not lead to another node.
+    /// This machine's routing table has no route to one of the other nodes.
     #[error("no route to the node {node} at {address}")]
     NoRoute {
-        /// The name of the other node that has the same address.
+        /// The name of the unreachable node.
         node: String,
         /// The InternalIP of the unreachable node.
         address: IpAddr,
     },
-    /// Another node has only addresses that this node also has.
+    /// Another node cannot be told apart from this one, because each of its addresses is also an address of this node.
     #[error("the node {node} has the same address as this one, {address}")]
     DuplicateAddress {
         /// The name of the other node that has the same address.
@@ -53,22 +53,22 @@ pub enum NetworkError {
         /// The InternalIP that both nodes have.
         address: IpAddr,
     },
-    /// Two nodes give their pods the same addresses.
+    /// The pod CIDR of another node overlaps that of this node, so both would give their pods the same addresses.
     #[error("the podCIDR {pod_cidr} of the node {node} overlaps that of this one")]
     OverlappingPodCidr {
-        /// The name of the other node that has the same address.
+        /// The name of the other node.
         node: String,
         /// The pod CIDR of the other node.
         pod_cidr: IpNet,
     },
-    /// The machine uses addresses of pods or Services for something else.
+    /// A network device of the machine has an address inside the cluster's pod or Service range.
     #[error("the address {network} of the device {device} is inside the cluster's range {range}")]
     OverlappingNetwork {
         /// The device's name.
         device: String,
         /// The device's address, with the prefix length of its subnet.
         network: IpNet,
-        /// The cluster CIDR or the service CIDR.
+        /// The cluster CIDR or service CIDR that contains the device's address.
         range: IpNet,
     },
     /// Another program's device or socket has the port of a tunnel.

@@ -1,6 +1,6 @@
-//! Access to the kernel's network: netlink, conntrack, `nft` and `iptables`, network namespaces and modules.
+//! Access to the kernel's networking: netlink, conntrack, `nft` and `iptables`, network namespaces and kernel modules.
 //!
-//! It must not know what the rules and routes are for.
+//! This module must not depend on what the rules and routes are used for.
 //!
 //! Upstream: `pkg/util/iptables`, `pkg/proxy/conntrack`.
 

@@ -29,7 +29,7 @@ pub struct LocalNode {
     pub pod_cidrs: Vec<IpNet>,
     /// The node's zone, or empty if it has none.
     pub zone: String,
-    /// Whether load balancers may send new connections here.
+    /// Whether load balancers may send new connections to this node.
     pub eligible: bool,
     /// Whether the node is labelled not to announce the addresses of load balancers.
     pub excluded: bool,
@@ -97,7 +97,7 @@ fn pod_cidrs(list: &[String], single: &Option<String>) -> Vec<IpNet> {
 }
 
 impl LocalNode {
-    /// The podCIDRs with commas between, as the container runtime takes them.
+    /// Returns the node's pod CIDRs joined by commas, as the container runtime expects them, or `None` if the node has none.
     pub fn pod_cidr_text(&self) -> Option<String> {
         let texts: Vec<_> = self.pod_cidrs.iter().map(IpNet::to_string).collect();
         (!texts.is_empty()).then(|| texts.join(","))
@@ -138,7 +138,8 @@ impl LocalNode {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Writes the file if its content differs. On a full disk, the write is left to the next call.
+    /// Saves these Node fields to their file in `agent_dir`, unless the file already has them. If the disk is full, the next call tries
+    /// again.
     pub fn save(&self, agent_dir: &Path) {
         if LocalNode::load(agent_dir) == *self {
             return;
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn node_file_is_compatible_with_versions_that_know_one_pod_cidr() {
+    fn saved_node_state_is_compatible_with_versions_that_support_only_one_pod_cidr() {
         let old = json!({"podCidr": "10.42.1.0/24", "zone": "north", "eligible": false});
         let mut node: LocalNode = serde_json::from_value(old).unwrap();
         assert_eq!(node.pod_cidr_text().as_deref(), Some("10.42.1.0/24"));

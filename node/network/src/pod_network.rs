@@ -1,8 +1,9 @@
-//! The pod network of this node: bridge, addresses, CNI configuration, masquerade and sysctls.
+//! Sets up the pod network of this node: bridge, addresses, CNI configuration, masquerade and sysctls.
 //!
-//! It must not know containers, Services or other nodes. `docs/adr/0020-pod-network.md` says why traffic on the bridge is routed.
+//! This module must not depend on containers, Services or other nodes. `docs/adr/0020-pod-network.md` says why traffic on the bridge is
+//! routed.
 //!
-//! Upstream: `pkg/kubelet/kubelet_network_linux.go`; the rest is a CNI provider's work, such as flannel's.
+//! Upstream: `pkg/kubelet/kubelet_network_linux.go`; the rest is the work of a CNI provider such as flannel.
 
 mod api_probe;
 mod bridge;
@@ -33,20 +34,20 @@ pub(crate) use reconcile::{run, run_without_bridge};
 /// Where the runtime's CNI library records the devices of each sandbox.
 pub const CNI_RESULTS: &str = "/var/lib/cni/results";
 
-/// The network as the node and the cluster define it.
+/// The configuration of this node's pod network, taken from the node's and the cluster's settings.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
     /// `DATA_DIR/agent`: containerd reads its CNI configuration from `etc/cni/net.d` below it.
     pub agent_dir: PathBuf,
     /// `Node.spec.podCIDRs`: the addresses of this node's pods.
     pub pod_cidrs: Vec<IpNet>,
-    /// The addresses of all pods: traffic inside is never masqueraded.
+    /// The CIDRs that contain the addresses of all pods. Traffic within them is never masqueraded.
     pub cluster_cidrs: Vec<IpNet>,
     /// The addresses of Services: the ranges of `--service-cidr`, and then those of further ServiceCIDRs.
     pub service_cidrs: Vec<IpNet>,
     /// The addresses of the cluster DNS.
     pub cluster_dns: Vec<IpAddr>,
-    /// Whether the node serves the cluster DNS, and so carries its addresses.
+    /// Whether the node serves the cluster DNS, and so has the cluster DNS addresses assigned to it.
     pub dns: bool,
     /// The directory of the runtime's CNI results: [`CNI_RESULTS`], except in tests.
     pub cni_results: PathBuf,

@@ -1,4 +1,5 @@
-//! Whether a node's network would come up on this machine. Each part loads its real rules into a temporary network namespace.
+//! Checks whether a node's network would start on this machine. Each part of the network loads its real rules into a temporary network
+//! namespace.
 
 use cluster_settings::ClusterSettings;
 

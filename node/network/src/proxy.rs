@@ -1,8 +1,8 @@
-//! The service proxy: Services and EndpointSlices become rules of the kernel, changed in atomic transactions.
+//! The service proxy, which turns Services and EndpointSlices into kernel rules and updates them in atomic transactions.
 //!
-//! A pure function makes a [`plan`] for each address family, of all Services or of those that changed;
-//! [`nftables`] or [`iptables`] writes it as rules. [`apply`] and [`firewall`] are the edge
-//! that talks to the kernel. It must not know how pods are run or how addresses are assigned.
+//! A pure function makes a [`plan`] for each address family, covering all Services or only those that changed. [`nftables`] or [`iptables`]
+//! renders the plan as rules, and [`apply`] and [`firewall`] do the I/O with the kernel. This module must not know how pods are run or how
+//! addresses are assigned.
 //!
 //! Upstream: `pkg/proxy`.
 
@@ -50,9 +50,9 @@ pub(crate) use startup::Saved;
 /// The settings of this node and the cluster that the proxy needs, for one address family.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
-    /// How rules are put into the kernel.
+    /// The backend with which the proxy writes its rules to the kernel.
     pub mode: ProxyMode,
-    /// Whether Services get rules. Host ports always do.
+    /// Whether the proxy writes rules for Services. Rules for host ports are always written.
     pub services: bool,
     /// Whether `nft` can keep the endpoints of many Services in one map.
     pub endpoint_maps: bool,
@@ -62,9 +62,10 @@ pub struct ProxyConfig {
     pub node_ip: Option<IpAddr>,
     /// The addresses of all pods: traffic from elsewhere to a cluster IP is masqueraded.
     pub cluster_cidr: IpNet,
-    /// The addresses of Services: those that belong to no Service are rejected.
+    /// The CIDR ranges of cluster IPs. Traffic to an address in these ranges that no Service has is rejected.
     pub service_cidrs: Vec<IpNet>,
-    /// The cluster DNS, if each node serves it itself. It gets no rule while its Service has no selector.
+    /// The address of the cluster DNS, if each node serves DNS itself. The proxy writes no rule for this address while the DNS Service has
+    /// no selector.
     pub cluster_dns: Option<IpAddr>,
 }
 
@@ -137,7 +138,7 @@ pub(crate) struct ProxyInputs {
 
 #[cfg(any(test, feature = "testbed"))]
 impl ProxyInputs {
-    /// Creates inputs that have only Services, and nothing else.
+    /// Creates proxy inputs that contain only Services: no host ports, no saved state, and no information about the local node.
     pub(crate) fn alone(services: Arc<ServiceCache>, agent: Arc<dyn NodeAgent>) -> ProxyInputs {
         ProxyInputs {
             services,

@@ -1,4 +1,5 @@
-//! Shows the outcome of a round of work on the kernel in a health check, with the fix that suits its cause.
+//! Reports the result of each round of reconciling the kernel's network state in a health check. A failure is reported with advice that
+//! matches its cause.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,8 +10,10 @@ use crate::error::NetworkError;
 
 /// How often sysctls and files are read, and how soon a round that failed is repeated.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
-/// A round that takes longer fails its check, and goes on. This is the limit of kube-proxy's health check. While many pods start,
-/// a round can wait tens of seconds for the kernel's lock on network devices, and that must not make the node NotReady.
+/// The duration after which a reconciliation round fails its health check. The round itself continues.
+///
+/// This is the limit of kube-proxy's health check. While many pods start, a round can wait tens of seconds for the kernel's lock on network
+/// devices, and that must not make the node NotReady.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Runs a reconciliation round, reports its result in `check`, and returns whether it succeeded.
@@ -33,7 +36,8 @@ pub(crate) async fn report(
     outcome.is_ok()
 }
 
-/// Passes the check if there is no error.
+/// Updates a health check. The check passes if `error` is `None`. Otherwise it fails with the error, and with advice on how to fix it if
+/// there is any.
 pub(crate) fn record(check: &Check, error: Option<&NetworkError>) {
     match error.map(|error| (error, fix(error))) {
         None => check.pass(),

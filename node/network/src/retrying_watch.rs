@@ -36,7 +36,8 @@ where
     events.boxed()
 }
 
-/// Returns whether the receiver knows all objects after this event, which is not so in the middle of a list.
+/// Returns whether the watch's consumer has a complete set of objects after this event. Returns `false` for the events in the middle of a
+/// list.
 pub(crate) fn is_complete<K>(event: &Event<K>) -> bool {
     matches!(event, Event::InitDone | Event::Apply(_) | Event::Delete(_))
 }

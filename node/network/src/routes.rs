@@ -77,17 +77,18 @@ impl From<&Config> for RoutesConfig {
     }
 }
 
-/// The destinations to which the result of each round is reported.
+/// The health checks and the channel to which the result of each reconciliation of the routes is reported.
 pub(crate) struct Outputs {
-    /// The health check for this node's own failures.
+    /// The health check that reports routing failures on this node itself, as opposed to failures that concern only some other nodes.
     pub(crate) check: Check,
-    /// The health check for failures that concern only some other nodes. It does not affect readiness.
+    /// The health check for failures that affect only the connectivity to particular other nodes. It does not affect this node's readiness.
     pub(crate) peers: Check,
     /// The network information that this node's Node object should have.
     pub(crate) published: watch::Sender<Option<Published>>,
 }
 
-/// Keeps a route to every other node's pods, forever. Until `listed` has the nodes, those from the checkpoint are used.
+/// Maintains a route to the pods of every other node, forever. Until `listed` provides the list of nodes from the API, the nodes saved in
+/// `checkpoint` are used.
 pub(crate) async fn run(
     config: &RoutesConfig,
     mut listed: watch::Receiver<Option<Nodes>>,

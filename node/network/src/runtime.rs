@@ -1,4 +1,5 @@
-//! Starts what connects pods, each part supervised: the pod network, routes to other nodes, the service proxy, the cluster DNS.
+//! Starts and supervises the node's networking components: the pod network, the routes to other nodes, the service proxy and the cluster
+//! DNS.
 //!
 //! None of them waits for a master or for the container runtime.
 
@@ -32,7 +33,7 @@ use crate::services::ServiceCache;
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
-/// The inputs from which the node's network is started.
+/// The configuration, API client and shared state that are needed to start the node's networking.
 pub struct Network {
     /// The network's configuration, which is fixed for one run of the agent.
     pub config: Config,
@@ -48,7 +49,7 @@ pub struct Network {
     pub services: Arc<ServiceCache>,
     /// The host ports of this node's pods, and the redirects of the cluster DNS.
     pub host_ports: watch::Receiver<Vec<HostPort>>,
-    /// The gate at which pods wait for the rules of NetworkPolicies.
+    /// The barrier that makes new pods wait until their NetworkPolicy rules are in place.
     pub policy_gate: Arc<PolicyGate>,
 }
 
@@ -169,7 +170,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Keeps the pod network, and starts again when the node gets another podCIDR.
+    /// Keeps the pod network configured, and restarts its reconciliation when the node's podCIDR changes.
     async fn pod_network(self: Arc<Self>) -> TaskResult {
         let mut node = self.network.local_node.clone();
         loop {

@@ -34,7 +34,8 @@ impl ServiceCidrs {
         }
     }
 
-    /// Runs `work` with the configuration that has all ranges, and starts it again whenever they change.
+    /// Runs `work` with a network configuration that includes all current Service CIDRs. Whenever those ranges change, it drops the running
+    /// future and calls `work` again.
     pub(crate) async fn follow<F: Future>(&self, work: impl Fn(Config) -> F) -> F::Output {
         let mut ranges = self.ranges.subscribe();
         loop {
@@ -86,8 +87,9 @@ impl ServiceCidrs {
     }
 }
 
-/// Returns the Service ranges to serve, the configured ranges first. A node rejects what it cannot translate in these ranges, so a range
-/// that includes the node or its pods is left out: the node would not even learn of its deletion.
+/// Returns the Service ranges that the node serves: the configured ranges, followed by those in `texts`. The node rejects traffic to
+/// addresses in these ranges that belong to no Service. A range that includes the addresses of the node or of pods is therefore left out:
+/// it would cut the node off, so that it would not even learn that the range was deleted.
 fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {
     let further: BTreeSet<IpNet> = texts.iter().filter_map(|text| text.parse().ok()).collect();
     let mut ranges = config.service_cidrs.clone();
@@ -121,8 +123,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn non_conflicting_service_cidrs_are_served_even_after_a_restart_without_list_permission()
-    {
+    async fn non_conflicting_service_cidrs_survive_a_restart_even_if_listing_them_is_forbidden() {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
         let texts = [

@@ -1,4 +1,5 @@
-//! Processes of this binary that outlive the agent. The next agent finds them by their command line, so a full disk changes nothing.
+//! Manages subprocesses that run this binary and outlive the agent. A restarted agent finds them by their command line, which works even if
+//! the disk is full.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -12,8 +13,8 @@ use tokio::process::Command;
 /// The flag that identifies the agent to which a subprocess belongs.
 const AGENT_DIR: &str = "--agent-dir=";
 
-/// Builds the command that runs a subcommand of the running binary, even if the file at its path was replaced. `name` is the first word of
-/// the command line.
+/// Builds a command that runs a subcommand of the currently running binary, even if the binary's file has since been replaced. `name`
+/// becomes `argv[0]`.
 pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Command> {
     let mut owner = OsString::from(AGENT_DIR);
     owner.push(agent_dir.canonicalize()?);
@@ -33,7 +34,7 @@ pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Res
     Ok(command)
 }
 
-/// The processes with this name of the agent with this directory.
+/// Returns the running processes called `name` that belong to the agent whose directory is `agent_dir`.
 pub(crate) fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
     let one = |entry: std::fs::DirEntry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;

@@ -13,8 +13,8 @@ pub use crate::pod_network::{NetworkConfig, configure};
 use crate::proxy::{self, HostPort, ProxyConfig, ProxyInputs, ProxyMode};
 use crate::services::ServiceCache;
 
-/// A node's network with these podCIDRs, in a cluster of their families: pods in 10.42.0.0/16 and fd42::/56, Services in 10.43.0.0/16
-/// and fd43::/112, DNS at their tenth address.
+/// Returns a test network configuration for a node with these pod CIDRs. The cluster has the same IP families as `pod_cidrs`. Its pods are
+/// in 10.42.0.0/16 and fd42::/56, its Services in 10.43.0.0/16 and fd43::/112, and its DNS is at 10.43.0.10 and fd43::a.
 pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
     let by_family = |ipv4, ipv6| {
         pod_cidrs
@@ -59,7 +59,7 @@ impl NodeAgent for NoAgent {
     }
 }
 
-/// Runs the nftables proxy of the node `a` in the caller's network namespace.
+/// Runs the nftables Service proxy of a test node named `a` in the caller's network namespace.
 pub async fn run_proxy(
     network: NetworkConfig,
     services: Arc<ServiceCache>,

@@ -1,6 +1,7 @@
-//! An API client that records the masters' responses about stored objects, and replays them while the node is offline.
+//! An API client that records the masters' responses about the objects that the node keeps for offline use, and replays those responses
+//! while the node is offline.
 //!
-//! Its callers cannot tell the difference, so the code that starts a pod is the same with masters and without.
+//! Callers cannot tell a replayed response from a real one, so the same code starts a pod whether or not a master is reachable.
 
 #[cfg(test)]
 mod tests;

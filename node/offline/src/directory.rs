@@ -1,7 +1,7 @@
-//! An encrypted copy of the store, with one file for each object. All calls block.
+//! An encrypted on-disk copy of the node's offline store, with one file for each object. All calls block.
 //!
-//! A file is named by the SHA-256 of its object's key. It holds the format's number, a random nonce, and `KEY\nJSON` under
-//! AES-256-GCM. The cipher's key is the SHA-256 of the key file.
+//! A file's name is the SHA-256 of its object's key. The file holds the format's version number, a random nonce, and `KEY JSON` encrypted
+//! with AES-256-GCM. The encryption key is the SHA-256 of the key file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +17,7 @@ use crate::store::Snapshot;
 const FORMAT: u8 = 1;
 const MIN_KEY_BYTES: usize = 32;
 
-/// Why the objects cannot be read or written.
+/// The reason why the objects in the node's offline store cannot be read from disk or written to it.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error("cannot read {}", path.display())]
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changed_objects_are_written_and_a_damaged_file_loses_one_object() {
+    fn only_changed_objects_are_saved_and_a_damaged_file_loses_only_its_own_object() {
         let root = tempfile::tempdir().unwrap();
         let file = |key| root.path().join("objects").join(file_name(key));
         assert_eq!(at(&root).load().unwrap(), objects(&[]));

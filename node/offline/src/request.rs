@@ -14,7 +14,7 @@ const RESOURCES: [&str; 5] = [
 ];
 /// The path and the store key of the list of all ClusterTrustBundles. It is stored whole, because pods select bundles by their labels.
 pub const TRUST_BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
-/// The resourceVersion of a list that was replayed.
+/// The resourceVersion of a list response that is served from the node's stored objects while the node is offline.
 pub(crate) const REPLAYED: &str = "offline";
 /// The prefix of the store keys of pods' tokens and certificates, which have no path in the API.
 const TOKENS: &str = "tokens/";
@@ -24,9 +24,9 @@ pub(crate) enum Verb {
     Get,
     /// A list that selects one object by its name, or the list of all ClusterTrustBundles.
     List,
-    /// The watch that follows a master's list.
+    /// A watch that continues from a list that a master answered, as opposed to a replayed list.
     Watch,
-    /// The watch that follows a replayed list.
+    /// The watch that follows a list which was answered from the offline store instead of by a master.
     WatchReplayed,
     CreateToken,
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_reads_of_single_objects_of_the_listed_resources_are_stored() {
+    fn offline_store_keeps_only_gets_of_single_objects_of_selected_resources() {
         let table = [
             ("GET /api/v1/persistentvolumes/a", true),
             ("GET /apis/node.k8s.io/v1/runtimeclasses/a", true),

@@ -1,4 +1,5 @@
-//! The stored objects in memory. An object that is known not to exist is stored as `null`, since a pod may name it as optional.
+//! The in-memory store of the API objects that the node keeps for offline operation. An object that is known not to exist is stored as
+//! `null`, since a pod may refer to it as optional.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +46,8 @@ impl Store {
         self.add_all(Snapshot::from([(key.to_owned(), compact(object))]));
     }
 
-    /// Adds the objects of an earlier run, each as [`Self::add`] does.
+    /// Adds the objects that an earlier run of the agent has stored. Like [`Self::add`], it skips each object whose key the store already
+    /// has.
     pub fn add_all(&self, objects: Snapshot) {
         let mut state = self.0.lock();
         for (key, text) in objects {

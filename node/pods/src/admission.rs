@@ -1,5 +1,5 @@
-//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and messages. Pure except for
-//! `admitter`.
+//! Admission of the pods that are bound to the node. It makes the kubelet's checks in the same order, with the same reasons and messages.
+//! Only `admitter` does I/O.
 //!
 //! The scheduler has already made most of these checks, but a pod that sets its own node bypasses the scheduler. A pod that the node has
 //! admitted is not checked again.
@@ -28,7 +28,7 @@ pub use admitter::Admitter;
 /// The reason why admission rejects a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// The reason in the pod's status, and the event's.
+    /// The reason for the rejection, which is shown in the pod's status and in the Event.
     pub reason: String,
     pub message: String,
 }
@@ -49,9 +49,10 @@ impl Rejection {
 
 /// The state of the node that a pod is checked against.
 pub struct AdmitAttributes<'a> {
-    /// The node's object: labels, taints, conditions, and resources that others add to it.
+    /// The Node object, which provides the labels, taints and conditions, and the resources that other components have added.
     pub node: &'a Node,
-    /// The machine's own allocatable resources: millicores for CPU, whole units otherwise.
+    /// The machine's allocatable resources by name, without those that others add to the Node. CPU is in millicores, and all other
+    /// resources are in whole units.
     pub allocatable: &'a BTreeMap<String, i64>,
     /// The capacity that device plugins advertise.
     pub devices: &'a Capacities,

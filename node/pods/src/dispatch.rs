@@ -1,8 +1,9 @@
-//! Dispatches pods to their workers. Each uid has one worker, which starts when the pod is bound here, has a manifest or is found in the
-//! runtime, and ends when nothing of the pod is left.
+//! Dispatches pods to their workers. Each pod UID has one worker. The worker starts when the pod is bound to this node, has a static
+//! manifest or is found in the container runtime, and it ends when nothing of the pod is left.
 //!
-//! The dispatcher runs before any master has responded. Until the API's pods have been listed, pods with a checkpoint can be terminated,
-//! but none of their containers is started unless the node is offline (`stored_source`), and nothing is cleaned up as an orphan.
+//! The dispatcher runs even before any master has responded. Until the API's pods have been listed, pods with a checkpoint can be
+//! terminated, but none of their containers is started unless the node is offline (`stored_source`), and nothing is cleaned up as an
+//! orphan.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/pod/pod_manager.go`.
 
@@ -49,7 +50,8 @@ struct Handle {
 }
 
 impl Handle {
-    /// Returns the worker's pod. A static pod gets its worker's status, since it has no other.
+    /// Returns the worker's pod. For a static pod, the status is the one that the worker computed, since a static pod has no status in the
+    /// API.
     fn pod(&self) -> Arc<Pod> {
         let pod = self.desired.borrow().pod.clone();
         if spec::is_static(&pod) {
@@ -123,7 +125,7 @@ impl Pods {
         self.admitter.node.subscribe()
     }
 
-    /// All pods with the latest statuses of their workers, which the API may not have yet.
+    /// Returns all pods, each with the latest status that its worker has computed. The API may not have that status yet.
     pub fn with_local_status(&self) -> Vec<Arc<Pod>> {
         self.handles
             .lock()
@@ -132,7 +134,8 @@ impl Pods {
             .collect()
     }
 
-    /// As [`Self::with_local_status`], and tells for each pod whether its worker has computed that status yet.
+    /// Returns the same pods as [`Self::with_local_status`], each with a flag that is true if the pod's worker has already computed a local
+    /// status.
     pub fn with_status_origin(&self) -> Vec<(Arc<Pod>, bool)> {
         let one = |handle: &Handle| {
             let is_local = handle.wakers.progress.borrow().status.is_some();
@@ -179,7 +182,8 @@ impl Pods {
         }
     }
 
-    /// Resolves when the API shows the pod's final phase; never without a master.
+    /// Returns a future that resolves once the API shows the pod `uid` in a terminal phase. It does not resolve while no master is
+    /// reachable.
     pub fn reported(&self, uid: &str) -> impl Future<Output = ()> + Send + use<> {
         let handles = self.handles.lock();
         let object = handles.get(uid).map(|h| h.wakers.object.subscribe());
@@ -212,7 +216,8 @@ impl Pods {
             && self.deps.terminations.read(uid).is_none()
     }
 
-    /// Runs admission; a rejection is also recorded as an Event.
+    /// Runs the node's admission checks on the pod. Returns the rejection, which is also recorded as an Event, or `None` if the pod is
+    /// admitted.
     async fn rejection(&self, pod: &Pod) -> Option<Rejection> {
         let admitted = self.admitter.admit(pod, &self.deps, self).await;
         let rejection = admitted.err()?;
@@ -333,7 +338,8 @@ async fn reaches<T>(value: Option<watch::Receiver<T>>, is_reached: fn(&T) -> boo
     }
 }
 
-/// Names the pod in every log line of its worker. The level is `error` so that no `--log-level` shows a line without it.
+/// Returns the tracing span that adds the pod's namespace, name and UID to every log line of its worker. The span has the level `error`, so
+/// that it is enabled at every `--log-level`.
 fn span(pod: &Pod) -> tracing::Span {
     let (namespace, name, uid) = (spec::namespace(pod), spec::name(pod), spec::uid(pod));
     tracing::error_span!(parent: None, "pod", %namespace, %name, %uid)

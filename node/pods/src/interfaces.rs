@@ -49,7 +49,7 @@ pub struct Dependencies {
 pub struct NodeFacts {
     /// The node's own addresses.
     pub host_ips: Vec<String>,
-    /// The runtime's name, the scheme of container ids: `containerd`.
+    /// The container runtime's name, such as `containerd`. It is the URL scheme of the container IDs in a pod's status.
     pub runtime_name: String,
 }
 
@@ -125,9 +125,9 @@ pub trait Volumes: Send + Sync {
     fn known_pods(&self) -> Vec<String>;
     /// Notifies `changed` of each change of an object that the pod refers to, until [`Self::tear_down`].
     fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>);
-    /// Mounts the volumes, or brings their content up to date.
+    /// Mounts the pod's volumes, or updates their content if they are already mounted.
     async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError>;
-    /// Unmounts the persistent volumes, and keeps the pod's directory.
+    /// Unmounts the persistent volumes of the pod with this `uid`, but keeps the pod's directory.
     async fn unmount(&self, uid: &str) -> Result<(), OperationError>;
     /// Unmounts everything, and removes the pod's directory.
     async fn tear_down(&self, uid: &str) -> Result<(), OperationError>;
@@ -141,7 +141,8 @@ pub trait Api: Send + Sync {
     /// The pods that are bound to this node. The stream retries by itself, and never ends.
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>>;
     async fn get_node(&self) -> kube::Result<Node>;
-    /// Applies a strategic merge patch to the status, and returns the result; none if the pod with this uid is gone.
+    /// Applies a strategic merge patch to the pod's status, and returns the resulting status. Returns `None` if the pod with this UID no
+    /// longer exists.
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>>;
     /// Deletes the pod object immediately. It is not an error if the pod is already gone.
     async fn delete_pod(&self, pod: &Pod) -> kube::Result<()>;
@@ -167,6 +168,7 @@ pub trait Network: Send + Sync {
     /// Publishes the addresses of the pod's ready sandbox.
     fn publish(&self, pod: &Pod, sandbox: Option<&Sandbox>);
     fn withdraw(&self, uid: &str);
-    /// Waits until the pod's NetworkPolicies are in the kernel. `has_run` says that a container has run in its sandbox.
+    /// Waits until the pod's NetworkPolicies are enforced in the kernel. `has_run` says whether a container has already run in the pod's
+    /// sandbox.
     async fn policies_enforced(&self, pod: &Pod, has_run: bool) -> Result<(), StartError>;
 }

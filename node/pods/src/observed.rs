@@ -1,6 +1,7 @@
 //! The observed state of a pod: the runtime's sandboxes and containers, probe results and backoff.
 //!
-//! It is the second input of `decide` and `status`, besides the spec. It must not know how any of it was obtained.
+//! The modules `decide` and `status` take this state and the pod's spec as their inputs. This module does not depend on how the state was
+//! obtained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,7 @@ pub struct Container {
     pub(crate) user: Option<cri::LinuxContainerUser>,
 }
 
-/// A time of the runtime (nanoseconds since 1970; 0 for never).
+/// Converts a container runtime's timestamp, in nanoseconds since 1970, to a `Timestamp`. Returns `None` for 0, which means "never".
 pub fn timestamp(nanoseconds: i64) -> Option<Timestamp> {
     (nanoseconds > 0)
         .then(|| Timestamp::from_nanosecond(nanoseconds.into()).ok())
@@ -139,7 +140,7 @@ pub struct Resize {
     pub(crate) unconfirmed: BTreeSet<String>,
     /// The reason why the spec's resources are not allocated to the pod: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
-    /// Generation of the spec whose resources are being set.
+    /// The generation of the pod spec whose resources are currently being applied, or `None` if no resize is in progress.
     pub(crate) in_progress: Option<i64>,
     /// The error of the last attempt to apply the resources.
     pub error: Option<String>,
@@ -172,19 +173,20 @@ pub struct Observed {
     pub waiting: BTreeMap<String, Waiting>,
     pub resize: Resize,
     pub(crate) intents: Intents,
-    /// How often all containers were restarted together, a restart that is under way included.
+    /// The number of times that all of the pod's containers were restarted together, including a restart that is under way.
     pub(crate) pod_restarts: u32,
-    /// The ids of the sandboxes that this worker has stopped. A sandbox that died by itself still has its address.
+    /// The ids of the sandboxes that this worker has stopped. A sandbox that died by itself must still be stopped, because it keeps its IP
+    /// address until then.
     pub stopped: BTreeSet<String>,
     /// Whether the pod's runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
     /// Whether a DRA driver has yet to unprepare the pod's claims. The pod gets no final phase until then.
     pub(crate) holds_devices: bool,
-    /// The pod is terminating for good (deadline, deletion); nothing is started any more.
+    /// Whether the pod is terminating permanently, for example because of its deadline or its deletion. No container is started any more.
     pub(crate) terminating: bool,
-    /// The pod has ended: nothing of it runs any more.
+    /// Whether the pod has ended, so that nothing of it runs any more.
     pub(crate) finished: bool,
-    /// Reason and message of a pod that the agent itself failed, as `DeadlineExceeded`.
+    /// The reason, such as `DeadlineExceeded`, and the message with which the agent itself has failed the pod, if it has.
     pub failure: Option<Waiting>,
     /// The `DisruptionTarget` condition to report when the agent itself has failed the pod.
     pub(crate) disruption: Option<Disruption>,
@@ -206,7 +208,7 @@ impl Observed {
         self.is_replaced(container) || self.intents.interrupted.contains(&container.id)
     }
 
-    /// Whether all containers were restarted since this one was created.
+    /// Returns whether `container` was created before the last restart of all the pod's containers together.
     pub(crate) fn is_before_restart(&self, container: &Container) -> bool {
         container.pod_restarts < self.pod_restarts
     }
@@ -221,7 +223,7 @@ impl Observed {
         self.containers.iter().filter(|c| c.name == name).nth(1)
     }
 
-    /// The sandbox that containers run in, if it is ready.
+    /// Returns the pod's current sandbox, in which its containers run, or `None` if that sandbox is not ready.
     pub(crate) fn ready_sandbox(&self) -> Option<&Sandbox> {
         self.sandboxes.first().filter(|s| s.ready)
     }

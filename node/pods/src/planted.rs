@@ -4,9 +4,9 @@
 pub(crate) enum Fault {
     /// Plants the bug that deleting a pod cancels its `RunPodSandbox` call.
     CancelledSandbox,
-    /// Plants the bug that a volume that cannot be refreshed counts as not mounted.
+    /// A bug injected for testing: a volume whose content cannot be refreshed is treated as not mounted.
     RefreshBlocksStarts,
-    /// Plants the bug that the exit code decides whether a container is restarted after a failed probe.
+    /// A bug injected for testing: after a failed probe, the container's exit code decides whether it is restarted.
     ForgottenKill,
     /// Plants the bug that `$(VAR)` in an exec probe is not expanded.
     UnexpandedProbe,
@@ -16,7 +16,7 @@ pub(crate) enum Fault {
     IgnoredPredecessor,
     /// Plants the bug that a deletion runs the preStop hook a second time for a container that is already being killed.
     RepeatedPreStop,
-    /// Plants the bug that a pod counts as stopped while the runtime still lists its sandbox as ready.
+    /// A bug injected for testing: a pod counts as stopped although the runtime still lists its sandbox as ready.
     TrustedSandboxStop,
 }
 

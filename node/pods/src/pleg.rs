@@ -1,8 +1,8 @@
 //! The pod lifecycle event generator: wakes a pod's worker when the pod changes in the runtime.
 //!
-//! containerd's own event service reports every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7 hands
-//! each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A slow periodic
-//! relist always runs, for changes that no event reports.
+//! With containerd, it uses containerd's own event service, which reports every exit. CRI's event stream (KEP-3386) is used only for other
+//! runtimes, because containerd 1.7 delivers each CRI event to a single reader, which may belong to an agent that has exited. If a runtime
+//! has neither, its containers are listed every second. A slow periodic relist always runs, for changes that no event reports.
 //!
 //! Upstream: `pkg/kubelet/pleg`.
 
@@ -130,7 +130,8 @@ impl Pleg {
         self.seen.values().flatten().any(|(seen, _)| seen == id)
     }
 
-    /// Runs the periodic relist. It also finds pods of which the runtime has nothing, and leftovers in the runtime of pods that are gone.
+    /// Runs the periodic relist, and compares its result with the agent's pods. It wakes the workers of pods that have nothing in the
+    /// runtime, and cleans up what the runtime still has of pods that are gone.
     async fn compare(&mut self) {
         if self.list().await.is_none() {
             return;
@@ -216,8 +217,9 @@ impl Pleg {
     }
 }
 
-/// Returns whether a relist reflects what the events reported. For an event with an id, an unrelated change is not enough: a pod that is
-/// new to the relist would hide that its container has exited since.
+/// Returns whether a relist already shows the changes that the runtime's events (`triggers`) reported. For an event with an id, the relist
+/// must no longer show that id as running. Just any change is not enough, since a pod that is new in the relist would count as a change
+/// even though the exit of its container is not shown yet.
 fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
     triggers.iter().all(|reason| match reason {
         Some(id) => !listed.alive.contains(id),

@@ -1,6 +1,7 @@
-//! Probes of running containers: one task each, its own timer, thresholds as Kubernetes defines. Results wake the pod's worker.
+//! Runs the probes of running containers. Each probe has its own task and timer, and applies the success and failure thresholds as
+//! Kubernetes defines them. New results wake the pod's worker.
 //!
-//! It must not know what a result leads to.
+//! This module must not depend on how the worker acts on a result.
 //!
 //! Upstream: `pkg/kubelet/prober`.
 
@@ -88,7 +89,7 @@ pub struct Probes {
 
 /// The probe tasks of one container. Dropping a guard ends its tasks.
 struct Running {
-    /// The guard of the startup and liveness probes, which can get the container killed.
+    /// The guard whose drop ends the container's startup and liveness probes. These are the probes whose failure gets the container killed.
     liveness_and_startup: Option<DropGuard>,
     _readiness: DropGuard,
 }
@@ -153,7 +154,7 @@ impl Probes {
         }
     }
 
-    /// Ends all probes; results stay.
+    /// Stops all running probes, and keeps their last results.
     pub fn stop(&mut self) {
         self.running.clear();
     }

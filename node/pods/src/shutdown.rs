@@ -1,7 +1,8 @@
-//! Graceful node shutdown: when the machine shuts down, the node turns NotReady, admits no pods, and stops those that it has.
+//! Graceful node shutdown: when the machine shuts down, the node becomes NotReady, admits no new pods, and stops its running pods.
 //!
-//! Two things announce a shutdown: logind, which waits for an inhibitor lock (`logind`), and the stop of the service while the
-//! system is stopping, which needs no D-Bus. Both go through `Shutdown`, so the second waits for what the first has begun.
+//! The agent learns of a shutdown in two ways. logind announces it and waits for the agent's inhibitor lock (`logind`). Or Xebec's service
+//! is stopped while the system is stopping, which works without D-Bus. Both go through `Shutdown`, so whichever comes second waits for the
+//! work that the first has begun.
 //!
 //! Upstream: `pkg/kubelet/nodeshutdown`.
 

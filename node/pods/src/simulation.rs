@@ -78,8 +78,8 @@ fn the_invariants_hold() {
     assert!(failures.is_empty(), "violated:\n{}", failures.join("\n"));
 }
 
-/// Replays the seeds that once exposed bugs: a restart count that decreased, logs that were not removed, and a Job that a cancelled
-/// shutdown completed.
+/// Replays the simulation seeds that are known to have exposed bugs: a restart count that decreased, logs that were not removed, and a Job
+/// that was marked complete because of a node shutdown that was then cancelled.
 #[test]
 fn previously_failing_seeds_pass() {
     for seed in [559, 1822, 1999, 2258, 3894, 4986] {

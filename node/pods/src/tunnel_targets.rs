@@ -1,5 +1,5 @@
 //! The addresses of this node's pods, according to the runtime. A tunnel may connect only to these and to the agent's own port. The pod
-//! addresses in the API are not trusted, since others than this node may write them.
+//! addresses in the API are not trusted, since clients other than this node can write them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -61,7 +61,7 @@ impl TunnelTargets {
     }
 }
 
-/// Ports that a pod on the host's network says it listens on.
+/// Returns the TCP ports that the containers of a `hostNetwork` pod declare, as tunnel targets.
 fn declared_ports(pod: &Pod) -> impl Iterator<Item = Target> {
     let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
     let tcp = ports.filter(|port| matches!(port.protocol.as_deref(), None | Some("TCP")));

@@ -22,32 +22,32 @@ use tokio::sync::Notify;
 
 use crate::cpu_manager::CpuManager;
 
-/// The file that stores a pod's allocation. It is beside the pod's volumes, and is removed with them.
+/// The name of the file that stores the resources allocated to a pod. The file is next to the pod's volumes, and is removed with them.
 const FILE_NAME: &str = "resources.json";
 
 /// The key of pod-level resources (KEP-2837) among those of containers.
 pub const POD_LEVEL: &str = "/pod";
 
-/// Resources by container, and under [`POD_LEVEL`] the pod's own.
+/// Resource requirements keyed by container name. The pod-level resources have the key [`POD_LEVEL`].
 pub type Resources = BTreeMap<String, ResourceRequirements>;
 
-/// Returns the key under which, during a resize, the pod-level resources are stored from which a container took its limits, if they differ
-/// from those under [`POD_LEVEL`].
+/// Returns the key under which the pod-level resources that `container` took its limits from are stored. Such an entry exists during a
+/// resize, while those resources differ from the ones under [`POD_LEVEL`].
 pub fn inherited_key(container: &str) -> String {
     format!("{container}{POD_LEVEL}")
 }
 
-/// One pod's resources.
+/// The resources that are allocated to one pod's containers, and those that were last sent to the runtime.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Allocation {
     /// The resources that are allocated to the containers.
     pub allocated: Resources,
     /// The resources last sent to the runtime.
     pub actuated: Resources,
-    /// Generation of the spec whose resources are not all set yet.
+    /// The generation of the pod spec whose resources have not all been applied yet, or `None` if no resize is in progress.
     #[serde(default)]
     pub resizing: Option<i64>,
-    /// The containers whose last update the runtime has not confirmed. They may have other resources than `actuated`.
+    /// The containers whose last resource update the runtime has not confirmed. Their actual resources may differ from those in `actuated`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unconfirmed: BTreeSet<String>,
 }
@@ -170,7 +170,8 @@ impl Allocations {
         (entry.allocation.clone(), entry.pending.clone())
     }
 
-    /// Records that the resources of one container, or of all, were sent to the runtime.
+    /// Applies `change` to the allocation record of the pod `uid`, and writes its checkpoint if the record has changed. It is used to
+    /// record that the resources of one container, or of all, were sent to the runtime.
     pub fn update(&self, uid: &str, change: impl FnOnce(&mut Allocation)) {
         let mut state = self.state.lock();
         let Some(entry) = state.pods.get_mut(uid) else {
@@ -309,7 +310,8 @@ fn waiting(reason: &str, message: String) -> Waiting {
     }
 }
 
-/// Checks whether a pod may grow from the resources that it `had` to the `desired` ones. A decrease always fits. Pure.
+/// Checks whether a pod may be resized from the resources that it `had` to the `desired` ones, on a node with this `capacity` of which
+/// other pods use `used`. A decrease always fits. It does no I/O.
 fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<(), Waiting> {
     let rows = [
         ("cpu", capacity.cpu, used.cpu, had.cpu, desired.cpu),
@@ -368,7 +370,8 @@ pub fn with_resources(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
     }
 }
 
-/// Returns the pod with these resources, as [`with_resources`] does, for a pod that is not in an `Arc`.
+/// Returns the pod with its resource requirements replaced by `resources`. It is like [`with_resources`], but for a pod that is not in an
+/// `Arc`.
 pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
     if same(&defined(pod), resources) {
         return Cow::Borrowed(pod);

@@ -35,7 +35,8 @@ impl Node {
         self.allocations.add(pod, &self.worker);
     }
 
-    /// Requests the pod's resources, and returns `CPU` or `CPU REASON`: the allocated CPU, and the reason why it did not get more.
+    /// Requests the pod's resources, and returns the allocated CPU as text. If the pod did not get all that it requested, the reason and
+    /// the message are appended: `CPU REASON: MESSAGE`.
     fn ask(&self, pod: &Arc<Pod>) -> String {
         let (allocation, pending) = self.allocations.allocate(pod);
         let cpu = &allocation.allocated["c"]
@@ -51,7 +52,7 @@ impl Node {
 }
 
 #[test]
-fn resize_is_granted_only_as_far_as_resources_are_free() {
+fn resize_is_deferred_unless_the_node_has_enough_free_resources() {
     let node = Node::new();
     node.add(&pod("a", "300m", 0, 1));
     node.add(&pod("b", "500m", 0, 1));

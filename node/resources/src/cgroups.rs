@@ -1,7 +1,8 @@
-//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. cgroup v1 and v2, by cgroupfs or systemd.
+//! Manages the cgroup tree above the containers: `kubepods`, its QoS classes, and one cgroup for each pod. It supports cgroup v1 and v2,
+//! through cgroupfs or systemd.
 //!
-//! Limits of a pod as a whole are set here; those of containers are the runtime's. A pod whose limits cannot be set runs without
-//! them rather than not at all, and `enforce` tries again.
+//! The limits of a pod as a whole are set here, and the container runtime sets those of containers. If a pod's limits cannot be set, the
+//! pod runs without them, and `enforce` tries again.
 //!
 //! Upstream: `pkg/kubelet/cm`.
 
@@ -71,7 +72,8 @@ pub struct Cgroups {
     tree: Tree,
     /// The cgroup driver that is used for new pods.
     driver: Driver,
-    /// Whether the cgroup driver follows the runtime's, because somebody else may change that.
+    /// Whether the cgroup driver is taken from the container runtime. This is needed when somebody other than the agent may change the
+    /// runtime's cgroup driver.
     follows_runtime: bool,
     settings: Settings,
     cpu_manager: CpuManager,
@@ -121,7 +123,7 @@ fn throttling(
 }
 
 impl Cgroups {
-    /// Detects the cgroup tree without any settings, which is enough to read it and to remove pods.
+    /// Detects the machine's cgroup tree, and uses default settings. That is enough to read the tree and to remove the cgroups of pods.
     pub fn detect(driver: Driver) -> Cgroups {
         Cgroups {
             tree: Tree::detect(),
@@ -136,7 +138,7 @@ impl Cgroups {
         }
     }
 
-    /// Asks the runtime for its driver, and limits `kubepods` before the first pod starts.
+    /// Asks the container runtime for its cgroup driver, and sets the limits of the `kubepods` cgroup before the first pod starts.
     pub async fn open(config: &AgentConfig, machine: &Machine, runtime: &Runtime) -> Cgroups {
         let own = runtime.cgroup_driver.map(Driver::from);
         let configured = config.kubelet.cgroup_driver.map(Driver::from);
@@ -200,12 +202,12 @@ impl Cgroups {
         }
     }
 
-    /// Where a cgroup is, below the root of the tree.
+    /// Returns the path of a cgroup, relative to the root of the cgroup tree.
     pub fn path(&self, cgroup: &Cgroup) -> String {
         cgroup.path(self.driver_of(cgroup))
     }
 
-    /// The directory with a controller's files for a [`Self::path`].
+    /// Returns the directory that holds the files of `controller` for the cgroup at `path`. `path` is as [`Self::path`] returns it.
     pub fn directory(&self, controller: &str, path: &str) -> PathBuf {
         self.tree.directory(controller, path)
     }
@@ -222,7 +224,9 @@ impl Cgroups {
     /// Prepares the pod's cgroup for a new sandbox.
     ///
     /// # Errors
-    /// If the cgroup cannot be created, or if limits in `spec.resources` cannot be set. The runtime enforces those of containers.
+    ///
+    /// Fails if the cgroup cannot be created, or if the pod-level limits in `spec.resources` cannot be set. Other failures to set limits
+    /// are ignored, because the runtime enforces the limits of each container.
     pub async fn create_pod(&self, pod: &Pod) -> Result<(), CgroupError> {
         let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
         let started = Instant::now();
@@ -239,7 +243,7 @@ impl Cgroups {
         }
     }
 
-    /// Sets the limits of the pod's cgroup.
+    /// Sets the limits of the pod's cgroup to `sum`, the total resources of the pod.
     pub async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
         let _writing = self.writing.lock().await;
         let started = Instant::now();
@@ -270,7 +274,7 @@ impl Cgroups {
         i64::try_from(used).ok()
     }
 
-    /// The bytes that a [`Self::path`] uses apart from the caches that the kernel can drop.
+    /// Returns the memory usage in bytes of the cgroup at `path` (see [`Self::path`]), without the caches that the kernel can drop.
     pub(crate) fn unreclaimable_memory(&self, path: &str) -> u64 {
         self.tree.unreclaimable_memory(path)
     }

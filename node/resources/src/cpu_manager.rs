@@ -39,7 +39,8 @@ pub enum CpuSettingsError {
     NothingReserved,
 }
 
-/// Checks the settings against the machine.
+/// Checks the CPU manager's settings: the reserved CPUs must be usable on this machine, and the static policy needs a CPU reservation above
+/// zero.
 pub fn check(config: &KubeletConfig, reserved_millis: u64) -> Result<(), CpuSettingsError> {
     let named: CpuSet = config.reserved_system_cpus.iter().copied().collect();
     let usable = usable_cpus();
@@ -124,8 +125,8 @@ impl CpuManager {
         pinning.policy.assign(pod, &state.assignments).map(drop)
     }
 
-    /// Assigns the pod its exclusive CPUs. A pod that ran before the policy or the machine changed may find none, and then uses the shared
-    /// pool.
+    /// Assigns exclusive CPUs to the pod. If the pod was already running before the policy or the machine changed, there may be no CPUs
+    /// left for it, and it then uses the shared pool.
     pub fn add(&self, pod: &Pod) {
         self.change(|policy, assignments| {
             let assigned = policy.assign(pod, assignments).unwrap_or_else(|error| {

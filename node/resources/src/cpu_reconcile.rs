@@ -1,4 +1,5 @@
-//! Moves running containers to their CPUs: when the shared pool changes, and when somebody else has moved them.
+//! Pins running containers to their assigned CPUs. It does so when the shared CPU pool changes, and when another program has changed a
+//! container's CPUs.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager/cpu_manager.go`.
 

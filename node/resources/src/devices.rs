@@ -202,7 +202,7 @@ impl Devices {
     }
 }
 
-/// Whether the pod has a claim or an extended resource. Other pods cost nothing here.
+/// Returns whether the pod has a ResourceClaim or an extended resource. Device management does no work for other pods.
 fn may_use_devices(pod: &Pod) -> bool {
     let claims = pod.spec.iter().flat_map(|spec| &spec.resource_claims);
     let resources = spec::all_containers(pod).flat_map(|container| &container.resources);

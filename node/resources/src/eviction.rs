@@ -1,9 +1,9 @@
-//! Eviction: pods are ended before the node runs out of memory, disk, inodes or process ids, and when they exceed their own limits
-//! of storage (docs/resources.md#eviction).
+//! Evicts pods before the node runs out of memory, disk space, inodes or process IDs, and when they exceed their own storage limits
+//! (docs/resources.md#eviction).
 //!
-//! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the answer to a
-//! memory leak. `rules`, `trend`, `growth`, `cleanups`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure`
-//! and `notifier` read the kernel.
+//! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the response to a memory
+//! leak. The modules `rules`, `trend`, `growth`, `cleanups` and `rank`, and the check in `limits`, make the decisions and do no I/O. The
+//! modules `observe`, `measure` and `notifier` read from the kernel.
 //!
 //! Upstream: `pkg/kubelet/eviction`.
 

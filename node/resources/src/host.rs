@@ -55,7 +55,8 @@ pub(crate) fn bytes_in(text: &str, key: &str) -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// The limit on the root of the cgroups that the agent sees, if it is less than the machine has: the node runs in a container.
+/// Returns the memory limit in bytes of the root cgroup that the agent sees, if it is less than the machine's memory. That is the case when
+/// the node runs in a container.
 pub fn memory_limit() -> Option<u64> {
     let of_v2 = text("/sys/fs/cgroup/memory.max").trim().parse().ok();
     // With the limits of the cgroups above.
@@ -105,7 +106,7 @@ pub fn processes() -> (u64, u64) {
     (limit("pid_max").min(limit("threads-max")), now)
 }
 
-/// Traffic of one network interface.
+/// The counters of received and sent traffic of one network interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
@@ -153,7 +154,7 @@ fn parse_interfaces(text: &str) -> Vec<Interface> {
         .collect()
 }
 
-/// The device file of a disk by its `MAJOR:MINOR`.
+/// Returns the `/dev` path of the disk whose device number is `number` (`MAJOR:MINOR`), or an empty string if it is unknown.
 pub fn disk_name(number: &str) -> String {
     let about = text(&format!("/sys/dev/block/{number}/uevent"));
     let name = about.lines().find_map(|l| l.strip_prefix("DEVNAME="));

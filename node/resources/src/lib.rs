@@ -1,5 +1,5 @@
-//! The node's resources: what pods are allocated, their cgroups, CPUs and devices, their usage, and eviction. It knows the pod workers
-//! only as a `PodSet`.
+//! Manages the node's resources: the resources allocated to pods, their cgroups, CPUs and devices, their usage, and eviction. This crate
+//! accesses the pod workers only through `PodSet`.
 
 pub mod allocation;
 pub mod cgroups;

@@ -36,7 +36,7 @@ fn read(path: &str) -> String {
 }
 
 impl Machine {
-    /// Reads the machine; disk space is that of the filesystem at `path`.
+    /// Reads the machine's hardware and operating system information. The disk size is that of the filesystem at `path`.
     pub fn read(path: &Path) -> Machine {
         let uname = nix::sys::utsname::uname().ok();
         let release = read("/etc/os-release");
@@ -69,7 +69,8 @@ impl Machine {
     }
 }
 
-/// Returns whether a `uid_map` is that of a user namespace. The map is empty on a kernel that has none.
+/// Returns whether the content of a `uid_map` file shows that the process is in a user namespace other than the initial one. The content is
+/// empty on a kernel without user namespaces.
 fn maps_users(uid_map: &str) -> bool {
     !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }

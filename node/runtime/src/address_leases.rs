@@ -18,16 +18,17 @@ use crate::cri::Cri;
 /// The interval at which IP leases are compared with the sandboxes. A difference is corrected when two consecutive comparisons have found
 /// it.
 const PERIOD: Duration = Duration::from_secs(4);
-/// The interval at which the sandboxes are listed while the leases were correct and have not changed.
+/// The interval at which the sandboxes are listed to check the CNI's IP leases, as long as the leases were correct at the last check and
+/// have not changed since.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// host-local's directory for the pod network, below the agent's.
+/// The directory in which the host-local IPAM plugin keeps the pod network's leases, relative to the agent's directory.
 const LEASES: &str = "cni/xebec";
 /// Where containerd caches the plugins' results, as `NETWORK-SANDBOX-DEVICE`.
 const RESULTS: &str = "/var/lib/cni/results";
 
 /// The sandbox id for each leased address; empty if the lease file is empty.
 type Leases = BTreeMap<IpAddr, String>;
-/// Every sandbox by its id, with its addresses if it is ready.
+/// The IP addresses of every sandbox, keyed by sandbox id. The list is empty for a sandbox that is not ready.
 type Sandboxes = HashMap<String, Vec<IpAddr>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -18,7 +18,7 @@ use crate::cri::{Cri, Hold};
 use crate::images::ImagesConfig;
 use crate::{address_leases, images};
 
-/// How often a runtime that has not responded yet is asked.
+/// How often the container runtime is polled until it first responds.
 const READY_PERIOD: Duration = Duration::from_millis(100);
 
 /// The container runtime: an external one, or the agent's own containerd.
@@ -56,7 +56,7 @@ impl Runtime {
         })
     }
 
-    /// A containerd that the agent runs itself, below `agent_dir`.
+    /// Creates the runtime for a containerd that the agent runs itself, with its files below `agent_dir`.
     pub fn own(
         agent_dir: &std::path::Path,
         backend: node_network::Backend,
@@ -144,7 +144,8 @@ impl Runtime {
         tasks.spawn(check.keep_running(stop.clone(), move || task(cri.clone())));
     }
 
-    /// Waits until the runtime responds, however long that takes. The check `runtime` says why it does not.
+    /// Waits without a timeout until the runtime responds, and returns its version. Meanwhile, the health check `runtime` reports why it
+    /// does not respond.
     pub async fn ready(&self) -> VersionResponse {
         loop {
             if let Ok(version) = self.cri.version().await {

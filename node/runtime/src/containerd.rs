@@ -1,8 +1,8 @@
-//! A containerd of our own: configured, started, watched and restarted under `DATA_DIR/agent`.
+//! The agent's own containerd, which this module configures, starts, monitors and restarts under `DATA_DIR/agent`.
 //!
-//! It is here so that `xebec server` needs nothing set up beforehand but the installed packages. containerd and its
-//! shims outlive this process on purpose: a new start attaches to a living containerd, and containers keep running.
-//! It must not know pods or the Kubernetes API.
+//! It exists so that `xebec server` needs no setup other than the installed packages. containerd and its shims deliberately outlive this
+//! process: a restarted agent attaches to the running containerd, and containers keep running. This module must not depend on pods or the
+//! Kubernetes API.
 
 mod api;
 mod config;
@@ -146,7 +146,7 @@ pub struct Containerd {
     check: Check,
     /// The health check of whether containerd has loaded its containers.
     load_check: Check,
-    /// The health check of whether an outdated containerd can be replaced.
+    /// The health check `containerd-update`, which fails if a running containerd is outdated and cannot be replaced.
     update_check: Check,
     /// The health check of whether all drop-in files and options take effect.
     config_check: Check,

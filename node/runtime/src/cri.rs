@@ -1,6 +1,6 @@
-//! The CRI client: typed calls over the runtime's unix socket, nothing decided here.
+//! The CRI client, which makes typed calls over the container runtime's Unix socket and contains no decision logic.
 //!
-//! It is the only access to containers. It must not know pods of the API.
+//! All access to containers goes through it. It must not know the API's Pod objects.
 //!
 //! Upstream: `staging/src/k8s.io/cri-client`.
 
@@ -48,7 +48,7 @@ pub struct Cri {
     images: ImageServiceClient<Transport>,
 }
 
-/// The path in a `unix://` endpoint.
+/// Returns the socket path of a `unix://` endpoint.
 pub(crate) fn socket_path(endpoint: &str) -> PathBuf {
     PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
 }
@@ -72,7 +72,7 @@ impl Cri {
         Cri::with_channel(&socket_path(endpoint), channel)
     }
 
-    /// A client on a connection that the caller has made.
+    /// Creates a CRI client that uses `channel`, a connection that the caller has already made.
     pub fn with_channel(socket: &Path, channel: Channel) -> Cri {
         Cri {
             runtime: RuntimeServiceClient::new(transport::wrap(channel.clone()))
@@ -119,8 +119,8 @@ impl Cri {
         Ok(response)
     }
 
-    /// Returns why the runtime's network plugin is not ready. The runtime is asked only if its last status had such an error, so that an
-    /// outdated status keeps no pod waiting.
+    /// Returns why the runtime's network plugin is not ready, or `None` if no such error is known. If the runtime's last status had such an
+    /// error, the status is fetched again, so that no pod waits because of an outdated error.
     pub async fn network_error(&self) -> Option<String> {
         self.gate.network_error()?;
         self.status(false).await.ok()?;
@@ -329,8 +329,8 @@ impl Cri {
             .map(|_| ())
     }
 
-    /// Runs a command in a container to completion, with the timeout `limit`. Only a runtime that responds can cause `DeadlineExceeded`, so
-    /// a stalled runtime fails no liveness probe.
+    /// Runs a command in a container to completion, with the timeout `limit`. It returns `DeadlineExceeded` only if the runtime itself
+    /// still responds, so that a stalled runtime does not make a liveness probe fail.
     pub async fn exec_sync(
         &self,
         id: &str,
@@ -360,7 +360,7 @@ impl Cri {
         }
     }
 
-    /// The address at which the runtime streams the command's standard streams.
+    /// Asks the runtime to prepare an exec request, and returns the URL at which it serves the command's stdin, stdout and stderr.
     pub async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
         Ok(self
             .runtime
@@ -371,7 +371,7 @@ impl Cri {
             .url)
     }
 
-    /// The address at which the runtime streams the container's own standard streams.
+    /// Returns the URL at which the runtime serves an attach to the container's standard input, output and error.
     pub async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
         Ok(self
             .runtime
@@ -382,7 +382,7 @@ impl Cri {
             .url)
     }
 
-    /// The address at which the runtime forwards ports of a sandbox.
+    /// Returns the URL at which the runtime serves port forwarding for a sandbox.
     pub async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
         Ok(self
             .runtime
@@ -457,7 +457,7 @@ impl Cri {
             .image)
     }
 
-    /// The image with the runtime's verbose info.
+    /// Returns the status of an image, including the runtime's verbose information about it.
     pub async fn image_details(&self, image: &str) -> Result<cri::ImageStatusResponse> {
         let image = Some(cri::ImageSpec {
             image: image.into(),
@@ -472,7 +472,7 @@ impl Cri {
         Ok(response.await?.into_inner())
     }
 
-    /// Bytes and inodes that images take.
+    /// Returns the number of bytes and the number of inodes that images use.
     pub async fn image_usage(&self) -> Result<(u64, u64)> {
         let message = timed(cri::ImageFsInfoRequest {}, REQUEST_TIMEOUT);
         let all = self.images.clone().image_fs_info(message).await?;
@@ -523,7 +523,7 @@ impl Cri {
     }
 }
 
-/// A gRPC error as Go prints it, which is what the kubelet shows.
+/// Formats a gRPC error as Go's gRPC library does, so that the message matches the kubelet's.
 pub fn describe(status: &Status) -> String {
     format!(
         "rpc error: code = {:?} desc = {}",

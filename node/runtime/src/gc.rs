@@ -46,7 +46,7 @@ pub struct Collector {
     images: Arc<Mutex<policy::Usage>>,
 }
 
-/// Starts the periodic collection.
+/// Starts the periodic garbage collection of the node's images and of what finished pods leave behind.
 pub fn start(tasks: &Tasks, deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Collector {
     let collector = Collector {
         deps,

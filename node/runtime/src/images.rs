@@ -29,7 +29,7 @@ const ARCHIVES: &str = "images";
 /// The file that records the imported archives. It is beside containerd's content, so that wiping the content also wipes the record.
 const RECORD: &str = "containerd/root/xebec-imported.json";
 
-/// Whether the agent with this directory has imported every file in its folder of archives.
+/// Returns whether the agent whose data directory is `agent_dir` has imported every file in its folder of image archives.
 pub fn has_imported_archives(agent_dir: &Path) -> bool {
     let record = record::Record::load(&agent_dir.join(RECORD));
     let mut files = std::fs::read_dir(agent_dir.join(ARCHIVES))
@@ -39,7 +39,7 @@ pub fn has_imported_archives(agent_dir: &Path) -> bool {
     files.all(|file| record.contains(&file.file_name().to_string_lossy()))
 }
 
-/// The names of the images whose archives are still in the folder of the agent with this directory.
+/// Returns the names of the imported images whose archive files are still in the archive folder below `agent_dir`.
 pub(crate) fn archived_images(agent_dir: &Path) -> Vec<String> {
     let record = record::Record::load(&agent_dir.join(RECORD));
     let present = record
@@ -48,7 +48,7 @@ pub(crate) fn archived_images(agent_dir: &Path) -> Vec<String> {
     present.flat_map(|(_, images)| images.to_vec()).collect()
 }
 
-/// The source folder and the target containerd of image imports.
+/// The configuration of image imports: the folder from which archives are read, and the containerd into which they are imported.
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {
     /// `DATA_DIR/agent`: archives are read from `images/` below it.

@@ -1,5 +1,5 @@
-//! The container runtime: the CRI client, the agent's own containerd, images, container logs and garbage collection. It must not know
-//! volumes, cgroups or the pod workers.
+//! The agent's interface to the container runtime: the CRI client, the agent's own containerd, images, container logs and garbage
+//! collection. This crate must not depend on volumes, cgroups or the pod workers.
 
 mod address_leases;
 pub mod container_runtime;

@@ -129,7 +129,8 @@ async fn rotate(cri: &Cri, id: &str, path: &Path, files: usize) -> Result<(), Ro
         .map_err(RotateError::RemoveOld)
 }
 
-/// Before a rotation: deletes the oldest logs, so that `files` are left afterwards, and compresses the others.
+/// Prepares the rotation of the log at `path`. It deletes the oldest rotated logs, so that at most `files` log files exist after the
+/// rotation, and compresses the remaining rotated logs.
 fn prune(path: &Path, files: usize) -> std::io::Result<()> {
     let rotated = rotated(path)?;
     let (surplus, kept) = rotated.split_at(rotated.len().saturating_sub(files.saturating_sub(2)));

@@ -1,6 +1,6 @@
-//! Containers' logs in CRI's format: each entry has one line of a stream, its time, and a tag for partial lines.
+//! Container logs in CRI's format. Each entry has one line of a stream, its time, and a tag for partial lines.
 //!
-//! It must not know who reads. Parsing is pure.
+//! This module must not know who reads the logs. Its parser does no I/O.
 //!
 //! Upstream: `staging/src/k8s.io/cri-client/pkg/logs`.
 
@@ -17,7 +17,7 @@ pub fn log_directory(namespace: &str, name: &str, uid: &str) -> String {
     format!("{LOG_ROOT}/{namespace}_{name}_{uid}")
 }
 
-/// The container's log, below the pod's log directory.
+/// Returns the path of a container's log file, relative to the pod's log directory.
 pub fn log_path(name: &str, restart_count: u32) -> String {
     format!("{name}/{restart_count}.log")
 }
@@ -28,7 +28,7 @@ fn link_path(namespace: &str, pod: &str, container: &str, id: &str) -> PathBuf {
     Path::new(LINKS).join(format!("{name:.251}.log"))
 }
 
-/// Links a container's log to where log collectors look.
+/// Creates a symbolic link to a container's log in `/var/log/containers`, where log collectors look for logs.
 pub fn link(
     namespace: &str,
     pod: &str,
@@ -83,7 +83,7 @@ pub fn parse(line: &[u8]) -> Option<Entry<'_>> {
     })
 }
 
-/// The text of the last lines of a log, limited in lines and bytes.
+/// Returns the text of the last `lines` lines of a container's log, truncated to its last `limit` bytes.
 pub fn tail_text(path: &Path, lines: usize, limit: usize) -> String {
     let data = read_end(path, (limit * 2 + lines * 64) as u64).unwrap_or_default();
     let mut out: Vec<u8> = Vec::new();

@@ -1,5 +1,5 @@
-//! Plugin registration (the kubelet's, version 1): a plugin registers by a socket in a directory of this node, and stays registered as long
-//! as that socket exists. Only the handler of its type knows what a plugin is for.
+//! Implements version 1 of the kubelet's plugin registration. A plugin registers by creating a socket in a directory of this node, and
+//! stays registered as long as that socket exists. Everything that is specific to a type of plugin is left to the handler of that type.
 //!
 //! Upstream: `pkg/kubelet/pluginmanager`.
 
@@ -35,7 +35,7 @@ const LAST_RETRY: Duration = Duration::from_secs(120);
 /// The information that a plugin reports about itself.
 pub struct PluginInfo {
     pub name: String,
-    /// The socket of the plugin's service, by the path that the plugin knows.
+    /// The path of the socket of the plugin's service, as the plugin itself sees it.
     pub endpoint: String,
     pub versions: Vec<String>,
 }
@@ -55,7 +55,8 @@ pub trait Handler: Send + Sync {
 /// A plugin that a handler has registered.
 #[async_trait]
 pub trait Registered: Send + Sync {
-    /// Runs until the socket is gone. If it returns before, the plugin is deregistered and asked to register again.
+    /// Runs for as long as the plugin's socket exists. If this method returns earlier, the plugin is deregistered and asked to register
+    /// again.
     async fn run(&self);
 
     /// Deregisters the plugin. This is not called when only the agent exits, so the cluster's information about the plugin stays.
@@ -90,7 +91,7 @@ impl From<Status> for RegistrationError {
     }
 }
 
-/// The identity of a socket file, by which a replacement is detected: its inode and the time when that was created.
+/// The identity of a socket file: its inode number and the inode's creation time. A change shows that the socket was replaced.
 type Identity = (u64, i64, i64);
 
 /// The plugin manager: the registration directory, and the handlers for the plugins that appear in it.
@@ -202,7 +203,7 @@ fn sockets_below(directory: &Path, watch: &dyn Fn(&Path)) -> HashMap<PathBuf, Id
     found
 }
 
-/// The sockets in a directory that are not hidden.
+/// Returns the sockets in a directory, except those whose name begins with a dot. Each path maps to the socket's inode and change time.
 pub fn sockets(directory: &Path) -> HashMap<PathBuf, Identity> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let seen = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));

@@ -22,7 +22,8 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
     })
 }
 
-/// Returns whether a YAML key is safe to show. If the space after the colon is missing, a key includes its value.
+/// Returns whether a YAML key looks like a plain field name, and is therefore safe to show in an error. If the space after a colon is
+/// missing, YAML parses the value, which may be a secret, as part of the key.
 pub fn is_field_name(key: &str) -> bool {
     key.chars()
         .all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))

@@ -1,4 +1,5 @@
-//! The agent's `/healthz`: every check with its cause and fix. On loopback it is plain HTTP, for the node's own supervisor.
+//! The agent's `/healthz` endpoint. It lists every health check, with the cause and the fix of a failure. On loopback it is served over
+//! plain HTTP, for the node's own supervisor.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
 

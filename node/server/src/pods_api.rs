@@ -40,7 +40,7 @@ struct Service {
     rate_limit: RateLimit,
 }
 
-/// Serves the pods API in `directory` if its gate is on. Returns only if the socket fails or is removed.
+/// Serves the pods API on a socket in `directory`, if the feature gate `PodsAPI` is on. Returns only if the socket fails or is removed.
 pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
     if !features::enabled(Gate::PodsAPI) {
         // The agent starts again when the features change.
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn unverified_pod_is_reported_as_not_ready() {
+    fn pod_whose_status_was_not_checked_since_the_agent_started_is_reported_as_not_ready() {
         let pod = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
         let mut pod: Pod = serde_json::from_value(pod).expect("a pod");
         mark_unverified(&mut pod);

@@ -1,5 +1,5 @@
-//! The agent's API: what the API server asks of a node for logs, exec, port-forward and statistics. TLS; every request is
-//! authenticated and authorized by the cluster.
+//! The agent's API, through which the API server gets logs, exec, port-forward and statistics from a node. It is served over TLS, and the
+//! cluster authenticates and authorizes every request.
 //!
 //! Upstream: `pkg/kubelet/server`.
 

@@ -40,7 +40,7 @@ const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum backoff after a tunnel failed to open.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The retry delay while a master of an older version does not support tunnels.
+/// The delay between attempts to open a tunnel while the master runs an older version that does not support tunnels.
 const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The parts of the agent that a tunnel depends on.

@@ -38,7 +38,7 @@ impl NodeAgent for Callbacks {
     }
 }
 
-/// Starts the network's tasks among the agent's.
+/// Starts the node's networking components as tasks of the agent.
 pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
     let config = &agent.config;
     let pod_network = config.container_runtime_endpoint.is_none()

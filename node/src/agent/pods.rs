@@ -161,8 +161,8 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     tasks.keep_running("pod-watch", pods, Pods::run);
 }
 
-/// Starts serving the agent's API. The ports were bound at the start, so that a port in use is an error of the command. A restart binds
-/// them again.
+/// Starts serving the agent's API on `listeners`. They were bound when the agent started, so that a port that is in use makes the command
+/// fail. If the serving task is restarted, it binds the ports again.
 fn serve(agent: &Agent, parts: &Parts, listeners: Listeners, pods: Arc<Pods>) {
     let deps = Arc::new(stats::Dependencies {
         cri: agent.runtime.cri.clone(),

@@ -1,11 +1,11 @@
-//! The cluster's settings in the agent's configuration, and the changes for which the agent starts again.
+//! Applies the cluster's settings to the agent's configuration, and detects the changes that require the agent to restart.
 
 use std::time::Duration;
 
 use cluster_settings::ClusterSettings;
 use node_core::config::AgentConfig;
 
-/// How often a node that lacks an address of one of the cluster's families looks for it.
+/// How often a node checks again for an address of its own, while it has none in one of the cluster's IP families.
 const ADDRESS_POLL: Duration = Duration::from_secs(2);
 
 pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {

@@ -1,4 +1,5 @@
-//! The node's certificates on disk: keys readable by root alone, each pair replaced as one.
+//! The node's certificates and keys on disk. Only root can read the keys, and a certificate is always replaced atomically together with its
+//! key.
 
 use std::fs;
 use std::net::IpAddr;
@@ -15,8 +16,8 @@ use super::{CertificateError, ClusterSettings, EnrollConfig, EnrollError};
 /// The tolerated clock skew: a certificate that becomes valid within this time counts as valid, since a node without NTP may be hours
 /// behind its masters.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
-/// The file with the client certificate from before the last renewal. It is kept because the renewal may have been made while all clocks
-/// were ahead.
+/// The file with the client certificate from before the last renewal. It is kept because all clocks may have been ahead during the renewal,
+/// in which case the new certificate is not yet valid once they are corrected.
 const PREVIOUS_CLIENT: &str = "client-previous.pem";
 const SETTINGS: &str = "settings.json";
 
@@ -110,12 +111,12 @@ impl Files {
         read(&self.serving_pair().0)
     }
 
-    /// Returns the certificate of the CA that currently signs.
+    /// Returns the certificate of the cluster CA that currently signs new certificates.
     pub(super) fn ca_certificate(&self) -> Result<Option<Certificate>, EnrollError> {
         read(&self.ca())
     }
 
-    /// The hashes of the CAs that are trusted.
+    /// Returns the hashes of the CA certificates that the node trusts.
     pub(super) fn ca_hashes(&self) -> Result<Vec<[u8; 32]>, EnrollError> {
         let path = self.ca();
         let held = fs::read_to_string(&path).map_err(|source| EnrollError::File {
@@ -166,7 +167,8 @@ impl Files {
         Ok(certificate.is_some_and(|certificate| self.is_usable(&certificate, now)))
     }
 
-    /// Reverts to the previous client certificate. Returns false if that is not usable.
+    /// Reverts to the node's previous client certificate and returns true. Returns false, and changes nothing, if that certificate is not
+    /// usable.
     pub(super) fn restore_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
         let previous = fs::read_to_string(self.directory.join(PREVIOUS_CLIENT)).unwrap_or_default();
         if !parse(previous.as_bytes()).is_ok_and(|certificate| self.is_usable(&certificate, now)) {

@@ -113,7 +113,8 @@ impl Enrolled {
         }
     }
 
-    /// Handles a request that failed with `error`: fixes what a new certificate can fix, and reports the rest.
+    /// Handles an API request that failed with `error`. If a new certificate can fix the failure, the node joins again to get one. Problems
+    /// that remain are reported in a health check. Fails only if the node's name is taken.
     pub(super) async fn recover(
         &self,
         servers: &Servers,

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The maximum number of connection attempts. It is enough to get past two failed masters out of five, even while other clients use the
-/// load balancer.
+/// The maximum number of connection attempts. It is enough to reach a working master through a load balancer when two of five masters have
+/// failed, even while other clients use the same load balancer.
 const ATTEMPTS: usize = 8;
-/// The time after which no further connection attempt begins, so that timeouts do not add up.
+/// The time, from the first connection attempt, after which no further attempt begins. It keeps the timeouts of several attempts from
+/// adding up.
 const WINDOW: Duration = Duration::from_secs(2);
 
 /// Runs `attempt` again while it fails quickly with an error that `is_unreachable` accepts.
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_quick_failures_to_connect_are_repeated() {
+    async fn request_is_retried_only_if_connecting_failed_and_did_so_quickly() {
         for (failures, is_unreachable, time, expected) in [
             (2, true, Duration::ZERO, (true, 3)),
             (usize::MAX, true, Duration::ZERO, (false, ATTEMPTS)),

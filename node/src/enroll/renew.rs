@@ -95,9 +95,11 @@ impl Enrolled {
         }
     }
 
-    /// Returns how long until the certificate must be renewed: zero if it cannot be read, or is not from the cluster's CA.
+    /// Returns the time until the certificate must be renewed. It is zero if the certificate cannot be read or is not from the cluster's
+    /// CA.
     ///
-    /// The signer leaves out names that other nodes have too. So once this process has renewed, a missing name is no reason to renew again.
+    /// A certificate that lacks one of the node's names is also due at once, unless `has_renewed` says that this process has already
+    /// renewed it. The signer leaves out names that other nodes have too, so another renewal would not help.
     fn due(&self, purpose: Purpose, now: SystemTime, has_renewed: bool) -> Duration {
         let certificate = match purpose {
             Purpose::Client => self.files.client_certificate(),

@@ -30,7 +30,8 @@ pub struct TokenClient<'a> {
 }
 
 impl TokenClient<'_> {
-    /// Builds the API client, which sends the token only to a master of that CA and does not retry requests by itself.
+    /// Builds the API client. The client sends the token only to a master whose certificate is signed by `self.ca`, and does not retry
+    /// requests by itself.
     ///
     /// # Errors
     ///

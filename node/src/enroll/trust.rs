@@ -127,14 +127,14 @@ async fn advertised_cas(
     hashed(&ca).map_err(|e| unusable(e.to_string()))
 }
 
-/// Each certificate of a PEM text with the hash of its public key.
+/// Returns each certificate in a PEM text, as the hash of its public key and its own PEM.
 pub(super) fn hashed(pem: &str) -> Result<Vec<([u8; 32], String)>, CertificateError> {
     pem_certificates(pem)
         .map(|certificate| Ok((pem_key_hash(certificate.as_bytes())?, certificate)))
         .collect()
 }
 
-/// The certificates of a PEM text, each as a text of its own.
+/// Splits a PEM text into one PEM text for each certificate.
 fn pem_certificates(pem: &str) -> impl Iterator<Item = String> + '_ {
     const END: &str = "-----END CERTIFICATE-----";
     let parts = pem.split_inclusive(END).filter(|part| part.contains(END));

@@ -1,5 +1,5 @@
-//! The check `disk`: free bytes and inodes where the data directory is. While it fails, DiskPressure is True, also before the
-//! eviction manager runs.
+//! The node's health check `disk`, which checks the free bytes and inodes on the file system of the data directory. While it fails, the
+//! DiskPressure condition is True, even before the eviction manager has started.
 
 use std::path::Path;
 use std::sync::Arc;

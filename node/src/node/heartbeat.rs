@@ -60,9 +60,10 @@ pub(crate) struct Heartbeat {
 /// The state that is kept from one status update to the next.
 #[derive(Default)]
 struct Memory {
-    /// The response to the last write, which the watch may not show yet.
+    /// The Node that the API server returned for the agent's last write. The watch of the Node may not show that write yet.
     response: Option<Arc<Node>>,
-    /// The status that was last written, and when. The API may format it differently, and others add to it.
+    /// The status that the agent last wrote, and the time of that write. The status in the API can differ from it, because the API server
+    /// may format it differently and other components add to it.
     written: Option<(NodeStatus, Instant)>,
     runtime: RuntimeView,
     grace: Grace,
@@ -241,7 +242,8 @@ fn is_newer(node: &Node, than: &Node) -> bool {
     node.metadata.uid == than.metadata.uid && version(node) > version(than)
 }
 
-/// The status as a strategic merge patch. Addresses are merged by type, so they are replaced as a whole.
+/// Builds the strategic merge patch that changes the Node's status from `stored` to `status`. The patch replaces the list of addresses as a
+/// whole, because they would otherwise be merged by type.
 fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
     let mut patch = serde_json::to_value(status).unwrap_or_default();
     if let Some(addresses) = patch.get_mut("addresses").and_then(Value::as_array_mut) {
@@ -268,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_patch_removes_what_the_machine_no_longer_has() {
+    fn node_status_patch_removes_resources_and_fields_that_the_machine_no_longer_reports() {
         let status = |value| serde_json::from_value::<NodeStatus>(value).unwrap();
         let own = status(json!({"capacity": {"hugepages-2Mi": "0"}}));
         let stored = status(json!({"capacity": {"hugepages-2Mi": "2Mi", "hugepages-1Gi": "1Gi"}}));

@@ -23,7 +23,7 @@ const SETTINGS: [(&str, i64); 6] = [
     ("kernel/keys/root_maxbytes", 25_000_000),
 ];
 
-/// Sets the node-wide sysctls that have another value. Failures are only logged, since pods run anyway.
+/// Sets each required node-wide sysctl that does not have the required value yet. Failures are only logged, since pods can run anyway.
 pub(crate) fn apply() {
     for (name, value) in SETTINGS {
         if let Err(error) = set(Path::new(ROOT), name, value) {

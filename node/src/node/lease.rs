@@ -1,5 +1,5 @@
-//! The node's Lease, which tells the cluster that the node is alive, and the check `api-server`, which tells the node that the cluster is.
-//! The Lease is alternately renewed and read, so that a rejection or a timeout shows within 10 s.
+//! Maintains the node's Lease, which tells the cluster that the node is alive, and the health check `api-server`, which shows whether the
+//! node can reach the API server. The Lease is alternately renewed and read, so that a rejection or a timeout is noticed within 10 s.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/apimachinery/lease`.
 
@@ -24,13 +24,14 @@ use super::registration::Registration;
 
 /// The namespace of all nodes' Leases.
 const NAMESPACE: &str = "kube-node-lease";
-/// The interval between two requests for the Lease. Every second request is a renewal.
+/// The interval between two requests for the node's Lease. The requests alternate between renewing the Lease and reading it.
 const PERIOD: Duration = Duration::from_secs(4);
 /// The duration after which a Lease request fails the health check. The request itself continues.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(4);
 /// The retry delay after a failed Lease request.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long a master may fail before the node switches to another. It may be cut off from the rest, or have a full disk.
+/// How long requests to one master may keep failing before the node switches to another master. The failing master may be cut off from the
+/// other masters, or have a full disk.
 const FAIL_OVER_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -39,13 +40,13 @@ pub(crate) struct LeaseHolder {
     pub(crate) servers: Servers,
     pub(crate) name: String,
     pub(crate) registration: watch::Receiver<Registration>,
-    /// The self-fencing contact, which is updated after each successful renewal.
+    /// The handle through which each successful Lease renewal is reported to self-fencing, as proof that the node still reaches a master.
     pub(crate) contact: Option<Contact>,
     pub(crate) check: Check,
 }
 
 impl LeaseHolder {
-    /// Keeps renewing the node's Lease. Without a Node it only reads the Lease. Never returns.
+    /// Keeps renewing the node's Lease. While the node has no Node object, it only reads the Lease. Never returns.
     pub(crate) async fn run(mut self) {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
         let (mut cached_lease, mut renewed, mut failing_since) = (None, None::<Instant>, None);
@@ -133,8 +134,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Reads the Node to postpone self-fencing while the Lease is rejected. Masters that reject it because they cannot write cannot give
-    /// the node's pods to others either.
+    /// Postpones self-fencing while Lease renewals are rejected, by reading the Node as evidence of contact with a master. This is safe
+    /// because masters that cannot write the Lease cannot move the node's pods to other nodes either.
     async fn postpone_fencing(&self) {
         let Some(contact) = &self.contact else { return };
         let (nodes, sent_at) = (Api::<Node>::all(self.client.clone()), Instant::now());

@@ -1,12 +1,12 @@
-//! Which failing checks make a node NotReady, and after how long. Pure.
+//! Decides which failing health checks make a node NotReady, and after how long. It does no I/O.
 
 use std::time::{Duration, Instant};
 
 use health::Problem;
 use node_server::healthz::STARTUP;
 
-/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable. `proxy` stands for
-/// `proxy-…` as well.
+/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable. The entry `proxy`
+/// also covers the checks whose names begin with `proxy-`.
 const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
 /// How long a required check may fail before the node is reported NotReady, since that takes all the node's pods out of their Services.
 const GRACE: Duration = Duration::from_secs(5);

@@ -33,7 +33,7 @@ use crate::node_key::NodeKey;
 const RETRY: Duration = Duration::from_secs(1);
 /// The interval at which the Node is read even if its watch delivers no event.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// The key of the cluster setting that gets a new value after each restore or reset.
+/// The key of the cluster setting that holds the store's cluster id, which changes with each restore or reset.
 const CLUSTER_ID: &str = "store-cluster-id";
 /// The annotation that tells a cloud controller manager which of the machine's addresses are its InternalIPs.
 const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
@@ -41,7 +41,8 @@ const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// The labels that are restored whenever somebody changes them. Most charts select nodes by them.
 const PLATFORM_LABELS: [&str; 2] = ["kubernetes.io/os", "kubernetes.io/arch"];
-/// How long a Node must be missing to count as deleted. Just after a restore, the settings may still be those of the snapshot.
+/// How long the Node object must be missing before it counts as deleted, rather than as lost in a restore. The delay is needed because,
+/// just after a restore, the cluster's settings may still be those of the snapshot, and so not show the restore yet.
 const DELETED_AFTER: Duration = Duration::from_secs(60);
 
 /// Whether this machine is a node of the cluster.
@@ -83,13 +84,15 @@ fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored
     }
 }
 
-/// Distinguishes a Node that a restore lost from one that was deleted.
+/// The state with which the agent tells why its Node is missing: because the cluster was restored from a snapshot without it, or because it
+/// was deleted.
 #[derive(Debug, Default)]
 struct Restores {
-    /// The cluster id under which the Node was last seen. Masters before 0.3 report no cluster id.
+    /// The cluster id that the masters reported when the Node was last seen. Masters before version 0.3 report no cluster id.
     seen_under: Option<String>,
     missing_since: Option<Instant>,
-    /// Whether the Node was found to be deleted, so that no later restore brings it back.
+    /// Whether the Node was found to have been deleted. If so, the agent does not register it again, even after a later restore of the
+    /// cluster.
     deleted: bool,
 }
 
@@ -101,7 +104,8 @@ impl Restores {
         };
     }
 
-    /// Whether a restore is the reason why the Node is missing.
+    /// Returns whether the Node object is missing because the cluster was restored, and not because the Node was deleted. A restore shows
+    /// as a `cluster_id` other than the one under which the Node was last seen.
     fn explain_absence(&mut self, cluster_id: Option<&str>, now: Instant) -> bool {
         if cluster_id.is_some() && cluster_id != self.seen_under.as_deref() {
             return !self.deleted;
@@ -132,7 +136,7 @@ pub(crate) struct Registrar {
     check: Check,
     public_key: OnceLock<String>,
     restores: Mutex<Restores>,
-    /// The uid of the Node whose labels were set in this run.
+    /// The uid of the Node whose labels the agent has set since it started.
     labelled: Mutex<Option<String>>,
     pub(crate) state: watch::Sender<Registration>,
     /// The Node as it was last seen. Until it has been seen, this has only its name.
@@ -176,8 +180,8 @@ impl Registrar {
         let _ = state.wait_for(|state| state.node().is_some()).await;
     }
 
-    /// Registers the node and watches its Node. Never returns; it ends the agent's run if this machine may not be that node, or if the Node
-    /// is a new object.
+    /// Registers the node and watches its Node object. It runs for as long as the agent, and ends the agent's run if this machine is not
+    /// allowed to register as that node, or if the Node was recreated with a new UID.
     pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
         let name = &self.config.node_name;
         let changes = watcher::watch_object(self.nodes(), name).backoff(WatchBackoff::default());
@@ -333,7 +337,8 @@ impl Registrar {
         Ok(node)
     }
 
-    /// Updates the agent's annotations on the Node, and once per run all its labels. Returns `None` if nothing had to be written.
+    /// Updates the agent's annotations on the Node. Once per run of the agent, it also updates all of the agent's labels. Returns the
+    /// updated Node, or `None` if nothing had to be written.
     async fn describe(&self, node: &Node, key: Option<&str>) -> kube::Result<Option<Node>> {
         let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
         let is_labelled = *self.labelled.lock() == node.uid();
@@ -408,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_is_distinguished_from_a_deletion() {
+    fn a_changed_cluster_id_shows_that_the_node_is_missing_due_to_a_restore_not_a_deletion() {
         // The cluster id at some seconds after the Node went missing; whether the last of them means a restore.
         let check = |reads: &[(u64, Option<&str>)], expected: bool| {
             let (mut restores, start) = (Restores::default(), Instant::now());
@@ -428,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn registration_step_follows_from_the_state_and_the_owner_of_the_node() {
+    fn next_registration_step_depends_on_the_agents_state_and_on_which_machine_owns_the_node() {
         let registered = || Registration::Registered(Arc::default());
         let node = |owner: Option<&str>| -> Node {
             let annotations = owner.map(|owner| json!({node_key::ANNOTATION: owner}));

@@ -1,4 +1,5 @@
-//! The node's status out of the machine, the runtime and the configuration. Pure; the clock is an argument.
+//! Computes the node's status from the machine, the container runtime and the configuration. It does no I/O, and takes the current time as
+//! an argument.
 //!
 //! Upstream: `pkg/kubelet/nodestatus`.
 
@@ -64,7 +65,7 @@ pub(super) struct RuntimeView {
 }
 
 impl RuntimeView {
-    /// Why the node is not ready; empty if it is.
+    /// Returns the reasons why the node is not ready. The list is empty if the node is ready.
     fn problems(&self) -> Vec<String> {
         [self.runtime_problems(), self.failed_checks.clone()].concat()
     }
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn storage_capacity_and_user_namespace_in_the_status_follow_the_kubernetes_version() {
+    fn storage_capacity_unit_and_user_namespace_field_depend_on_the_kubernetes_version() {
         for (version, storage, in_user_namespace) in [
             (KubernetesVersion::V1_37, "1099511627776", Some(false)),
             (KubernetesVersion::V1_36, "1073741824Ki", None),
@@ -454,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn allocatable_follows_the_extended_resources_of_capacity() {
+    fn extended_resources_in_allocatable_are_updated_to_match_those_in_capacity() {
         let stored = serde_json::json!({
             "capacity": {"cpu": "2", "a.io/new": "4", "a.io/same": "1", "a.io/more": "3", "a.io/device": "2"},
             "allocatable": {"cpu": "1", "a.io/gone": "1", "a.io/same": "1", "a.io/more": "2"},

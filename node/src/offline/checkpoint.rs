@@ -1,7 +1,7 @@
-//! Keeps the node's pods and their objects in files, and starts the pods from there if no master has listed them.
+//! Saves the node's pods and the objects that they use in files, and starts the pods from those files as long as no master has listed them.
 //!
-//! With `--offline-start` the files are in the data directory. Otherwise they are on the tmpfs `/run`, where they outlast the agent
-//! and not the machine. They are only read until a master has listed the pods, and only written afterwards.
+//! With `--offline-start` the files are in the data directory. Otherwise they are on the tmpfs `/run`, where they survive a restart of the
+//! agent but not a reboot. The files are read only before a master has listed the pods, and written only afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -86,13 +86,14 @@ pub(super) async fn run(node: Offline, stop: CancellationToken) {
 
 struct Checkpoint {
     node: Offline,
-    /// The directory of the stored objects. `None` if `/run` is on a disk, which Secrets must not reach without `--offline-start`.
+    /// The directory in which the objects are saved. It is `None` if `--offline-start` is not set and `/run` is on a disk, because Secrets
+    /// must then not be written to disk.
     directory: Option<Arc<Mutex<Directory>>>,
     /// The health check of the stored files, which exists only with `--offline-start`.
     check: Option<Check>,
     /// The pods that are in the store, by uid.
     pods: BTreeMap<String, Arc<Pod>>,
-    /// The store's generation at the last save, and the time.
+    /// The generation of the offline store when the checkpoint was last saved, and the time of that save.
     saved: Option<(u64, Instant)>,
 }
 
@@ -184,7 +185,7 @@ impl Checkpoint {
         self.saved = Some((generation, Instant::now()));
     }
 
-    /// Drops the objects that no pod needs from the store, and returns the rest.
+    /// Removes the objects that no pod needs from the node's local object store, and returns a snapshot of the remaining objects.
     fn needed_objects(&self) -> Snapshot {
         let (store, pods) = (&self.node.store, &self.node.pods);
         let needed = self
@@ -201,8 +202,8 @@ impl Checkpoint {
     }
 }
 
-/// Fetches into the offline store the objects that no pod worker has requested, such as a PersistentVolume that an earlier run mounted.
-/// Never returns.
+/// Periodically fetches the objects that this node's pods need and that the offline store lacks because no pod worker has requested them.
+/// An example is a PersistentVolume that an earlier run of the agent mounted. Never returns.
 async fn fetch_missing(node: &Offline) {
     node.pods.synced().await;
     let store = &node.store;

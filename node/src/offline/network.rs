@@ -8,11 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{Offline, PERIOD};
 
-/// How long the node keeps its own endpoints after the masters have returned. They still have the old addresses and count the pods as not
-/// ready, and need this time to catch up.
+/// How long the node keeps using the Service endpoints that it computed offline after the masters are reachable again. The masters need
+/// this time to catch up, because at first they still have the pods' old addresses and count the pods as not ready.
 const HANDOVER: Duration = Duration::from_secs(30);
 
-/// Gives Services the endpoints of this node's pods during each outage. Never returns.
+/// Makes this node's pods endpoints of their Services, using local state, whenever no master is reachable. Never returns.
 pub(super) async fn run(node: Offline) {
     loop {
         node.services.forget_local_endpoints();

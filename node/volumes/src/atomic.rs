@@ -77,7 +77,8 @@ fn fill(directory: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     ownership::apply_fs_group(directory, group, true)
 }
 
-/// Normalizes a path by removing `./` and doubled slashes. Fails if it leaves the volume or hides one of the writer's own names.
+/// Normalizes a file's path within a volume by removing `./` and doubled slashes. Fails if the path leaves the volume or begins with `..`,
+/// a prefix that the atomic writer reserves for its own files.
 fn cleaned(name: &str) -> io::Result<String> {
     let parts = name.split('/').filter(|part| !matches!(*part, "" | "."));
     let parts: Vec<&str> = parts.collect();
@@ -91,7 +92,7 @@ fn cleaned(name: &str) -> io::Result<String> {
     ))
 }
 
-/// Returns the first component of each path, which are the names that the volume's directory shows.
+/// Returns the first component of each path in `files`. These are the names that are visible in the volume's top directory.
 fn visible(files: &Files) -> BTreeSet<&str> {
     files
         .keys()
@@ -115,7 +116,8 @@ fn link(target: &Path, files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes former links and contents, also those of a write that was cut off. Mount points of other volumes stay.
+/// Removes the symbolic links and content directories of earlier writes to the volume, including those of an interrupted write. The mount
+/// points of other volumes are kept.
 fn remove_unused(target: &Path, files: &Files, current: &str) -> io::Result<()> {
     let desired = visible(files);
     for entry in std::fs::read_dir(target)? {

@@ -330,7 +330,8 @@ impl Claims {
         node.metadata.name.clone().unwrap_or_default()
     }
 
-    /// Returns the settings of the driver's CSIDriver object, once it is known whether there is one.
+    /// Returns the settings from the driver's CSIDriver object, or the defaults if it has none. For an external driver, it first waits
+    /// until the CSIDriver objects have been listed.
     async fn policy(&self, source: &Source) -> Result<Policy, Failure> {
         // The agent's own drivers wait for no master.
         if !source.is_plugin || source.driver == super::LOCAL {

@@ -1,4 +1,5 @@
-//! The files of configMap, secret, downwardAPI and projected volumes. Pure except for tokens and certificates.
+//! Computes the files of configMap, secret, downwardAPI and projected volumes. Computing them needs no I/O, except for tokens and
+//! certificates.
 //!
 //! Upstream: `pkg/volume/configmap`, `pkg/volume/secret`, `pkg/volume/downwardapi`, `pkg/volume/projected`.
 
@@ -25,7 +26,7 @@ const DEFAULT_MODE: i32 = 0o644;
 /// The maximum total size of a volume's files, in MiB. An object has about 1 MiB, but a pod can name one key thousands of times.
 const MAX_MIB: usize = 32;
 
-/// Counts the bytes of files as they are made.
+/// The total size in bytes of a volume's files, added up as the files are generated.
 #[derive(Default)]
 struct Size(usize);
 
@@ -353,7 +354,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn content_files_follow_items_and_modes_and_handle_missing_sources() {
+    fn config_map_volume_files_honor_items_and_modes_and_a_missing_key_or_source_is_an_error() {
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
         let sources = Sources {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-/// A driver's response or error: CSI gives errors the codes of gRPC.
+/// The result of a call to a volume driver. Errors are gRPC statuses, as in CSI.
 pub type Result<T> = std::result::Result<T, tonic::Status>;
 
 /// A map of strings that CSI passes around without interpreting them.
@@ -79,12 +79,12 @@ pub struct VolumeUse {
     pub context: Context,
     /// The publish context that the controller returned when it attached the volume.
     pub(crate) publish_context: Context,
-    /// The secret's data for this one call.
+    /// The data of the Secret that is passed to the driver with this one call.
     pub secrets: Context,
 }
 
 impl VolumeUse {
-    /// Adds a mount option. A block device has none.
+    /// Adds a mount option. It does nothing for a block device, which has no mount options.
     pub(crate) fn add_flag(&mut self, flag: String) {
         if let AccessType::Mount { flags, .. } = &mut self.access_type {
             flags.push(flag);
@@ -131,7 +131,7 @@ pub trait Driver: Send + Sync {
     /// Makes the volume usable on this node, at the directory `staging`, which exists.
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()>;
 
-    /// Undoes `stage`. No pod has the volume any more.
+    /// Undoes `stage`. It is called when no pod uses the volume any more.
     async fn unstage(&self, handle: &str, staging: &Path) -> Result<()>;
 
     /// Publishes the volume to one pod, at `target`.

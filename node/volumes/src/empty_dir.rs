@@ -1,4 +1,4 @@
-//! emptyDir volumes: a directory of the disk, memory, or huge pages.
+//! emptyDir volumes: directories that are backed by the node's disk, by memory or by huge pages.
 //!
 //! Upstream: `pkg/volume/emptydir`.
 
@@ -25,7 +25,8 @@ enum Medium {
     HugePages(i64),
 }
 
-/// Chooses an emptyDir's medium and size from the volume, its pod's limits, and the memory that the node gives all pods. Pure.
+/// Chooses an emptyDir's medium and size, based on the volume's spec, its pod's limits, and the memory that the node makes available to all
+/// pods. It does no I/O.
 fn medium(
     pod: &Pod,
     source: &EmptyDirVolumeSource,

@@ -1,4 +1,5 @@
-//! Why a volume cannot be set up or torn down. Texts that reach Events are the kubelet's, where it has one.
+//! The errors of setting up and tearing down volumes. Messages that appear in Events use the kubelet's wording if the kubelet has the same
+//! error.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +13,8 @@ use tonic::Status;
 
 use super::FAILED_MOUNT;
 
-/// Why a step of setting up or tearing down failed. The caller names the volume or the pod.
+/// The reason why a step of setting up or tearing down a volume failed. The message names neither the volume nor the pod; the caller adds
+/// that.
 #[derive(Debug, thiserror::Error)]
 pub enum OperationError {
     #[error(transparent)]
@@ -125,7 +127,7 @@ pub struct VolumeError {
     pub message: String,
 }
 
-/// A [`VolumeError`] that may still need the volume's name.
+/// A volume failure that becomes a [`VolumeError`] once the volume's name has been added where its message needs it.
 #[derive(Debug)]
 pub(super) enum Failure {
     /// A setup error, which is reported under the volume's name in the pod.

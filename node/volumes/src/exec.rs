@@ -26,7 +26,7 @@ const PACKAGES: [(&str, &str, &str); 10] = [
     ("xfs_repair", "xfsprogs", "xfsprogs"),
 ];
 
-/// The program with these arguments, ready to be run.
+/// Returns a `Command` that runs `program` with these arguments in the C locale. Fails if the program is not installed.
 pub(super) fn command(program: &str, arguments: &[&str]) -> Result<Command> {
     let path = find_program(program).ok_or_else(|| missing(program))?;
     let mut command = Command::new(path);

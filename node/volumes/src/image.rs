@@ -21,7 +21,7 @@ use super::{OperationError, blocking};
 
 pub use mount::is_read_only_overlay;
 
-/// The runtime whose snapshots the agent knows how to mount.
+/// The name of the only container runtime whose snapshots the agent can mount.
 const CONTAINERD: &str = "containerd";
 /// containerd's default snapshotter.
 const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
@@ -37,13 +37,13 @@ pub enum ImageSource {
     Runtime(Box<cri::ImageSpec>),
 }
 
-/// An image that a pod has as a volume.
+/// An image that a pod mounts as a volume.
 pub struct ImageVolume<'a> {
     pub pod_uid: &'a str,
     /// The volume's name in the pod.
     pub name: &'a str,
     pub image: &'a cri::Image,
-    /// The image's name in the pod.
+    /// The image reference as it is written in the pod's spec.
     pub reference: &'a str,
     /// Whether the pod has its own user namespace, in which case only the runtime can mount an image for it.
     pub own_users: bool,
@@ -73,13 +73,14 @@ impl ImageVolumes {
         }
     }
 
-    /// Sets the snapshotter of the agent's own containerd, which containerd 2 does not name in its status.
+    /// Sets the name of the snapshotter that the agent's own containerd uses. It must be passed in, because containerd 2 does not report it
+    /// in its status.
     pub fn with_snapshotter(mut self, own: Option<&str>) -> ImageVolumes {
         self.snapshotter = own.map(str::to_owned).or(self.snapshotter);
         self
     }
 
-    /// Makes an image that is on the node ready for containers.
+    /// Sets up an image volume from an image that is already on the node, and returns the source that containers mount.
     pub async fn set_up(&self, volume: &ImageVolume<'_>) -> Result<ImageSource, OperationError> {
         let snapshotter = self.snapshotter.as_ref().filter(|_| !volume.own_users);
         let Some(snapshotter) = snapshotter else {
@@ -118,7 +119,7 @@ impl ImageVolumes {
         found.ok_or_else(|| OperationError::NoImageLayers(image.into()))
     }
 
-    /// Unmounts the images of a pod and removes their views.
+    /// Unmounts a pod's image volumes, and removes their read-only snapshot views from containerd.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), OperationError> {
         let directory = self.pods_dir.join(pod_uid).join(DIRECTORY);
         let all = directory.clone();
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_views_of_a_killed_agent_are_found_by_their_paths() {
+    fn image_volume_snapshots_left_by_a_killed_agent_are_found_from_their_directory_names() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = directory.path();
         assert_eq!(views(&at.join("none")), []);

@@ -115,8 +115,8 @@ impl KubeletDir {
         }
     }
 
-    /// Translates one of the agent's paths for pods that mount the kubelet's directory: it is below `/var/lib/kubelet` if that is linked to
-    /// the agent's directory.
+    /// Returns one of the agent's paths as pods that mount the kubelet's directory see it. If `/var/lib/kubelet` is linked to the agent's
+    /// directory, the result is below `/var/lib/kubelet`. Otherwise it is `path` unchanged.
     pub(super) fn as_pods_see(&self, path: &Path) -> PathBuf {
         let well_known = Path::new(WELL_KNOWN);
         match well_known.join(PLUGINS).canonicalize() {
@@ -139,8 +139,10 @@ pub fn leave(agent_dir: &Path) -> io::Result<()> {
     link::remove(Path::new(WELL_KNOWN), agent_dir)
 }
 
-/// Creates the kubelet directory and returns its path. The first release has its pods in the agent's directory itself, and they stay there:
-/// that version knows their mounts by this path, and after a downgrade it would delete through mounts that it does not know.
+/// Creates the kubelet directory and returns its path.
+///
+/// Xebec's first release kept its pods in the agent's directory itself, and such pods are not moved. That release recognizes their mounts
+/// by this path. After a downgrade, it would otherwise delete the files inside mounts that it does not recognize.
 fn make_root(agent_dir: &Path) -> io::Result<PathBuf> {
     let root = agent_dir.join(DIRECTORY);
     if !root.exists() && agent_dir.join(PODS).is_dir() {

@@ -88,7 +88,7 @@ struct Ready {
     persistent_volume: Option<String>,
     is_device: bool,
     read_only: bool,
-    /// Whether the runtime must leave the SELinux labels of its files alone.
+    /// Whether the container runtime must not change the SELinux labels of the volume's files.
     keeps_labels: bool,
     /// A supplemental group that containers need for this volume.
     group: Option<i64>,
@@ -99,16 +99,16 @@ struct Ready {
 /// The pod's volumes, ready to be mounted.
 #[derive(Debug, Clone, Default)]
 pub struct Mounted {
-    /// Where each volume is on the node.
+    /// The path of each volume on the node, by the volume's name.
     pub paths: BTreeMap<String, PathBuf>,
-    /// The name of the PersistentVolume of each volume that is a claim.
+    /// The names of the PersistentVolumes behind the pod's PersistentVolumeClaim volumes, by the volume's name in the pod.
     pub persistent_volumes: BTreeMap<String, String>,
     /// The names of the volumes that are block devices, and not directories or files.
     pub devices: BTreeSet<String>,
     /// The names of the volumes that no container may write to.
     pub read_only: BTreeSet<String>,
-    /// The names of the volumes whose files keep their SELinux labels, since they are the host's, a server's, read-only, or mounted
-    /// with a label.
+    /// The names of the volumes whose files must not get new SELinux labels. These are the volumes that belong to the host or to a server,
+    /// are read-only, or are already mounted with a label.
     pub keep_labels: BTreeSet<String>,
     /// The supplemental groups that containers need for the pod's volumes.
     pub groups: BTreeSet<i64>,
@@ -327,7 +327,7 @@ fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
     ]
 }
 
-/// The CSIDriver objects, watched until `stop`.
+/// Starts watching the CSIDriver objects until `stop` is cancelled, and returns their cache.
 fn watch_csi_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
     let (store, writer) = reflector::store();
     let changes = watcher(Api::<CSIDriver>::all(client), watcher::Config::default());

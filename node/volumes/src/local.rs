@@ -1,9 +1,9 @@
-//! Local volumes: for claims that need a disk and no storage system, kept by this agent in directories (`roots`).
+//! Local volumes, for claims that need a disk but no storage system. This agent stores them in directories on the node (`roots`).
 //!
-//! Each is a file of the claim's full size with a file system in it, behind a loop device; or a directory, where project quotas are
-//! switched on for the disk. Either way, a full volume affects no other, and the space that a claim was promised is available. The leader
-//! has volumes created, expanded and deleted (`server/volumes.rs`); pods get them through the trait `Driver`, like those of any plugin
-//! (`local/driver.rs`). Every operation may be repeated, also after a crash.
+//! A volume is normally a file of the claim's full size that holds a file system and is attached to a loop device. If project quotas are
+//! enabled on the disk, it is a directory instead. Either way, a full volume affects no other, and the space that a claim was promised is
+//! available. The leading master asks the agent to create, expand and delete volumes (`server/volumes.rs`). Pods get them through the trait
+//! `Driver`, like the volumes of any plugin (`local/driver.rs`). Every operation may be repeated, also after a crash.
 
 mod capacity;
 mod deleted;
@@ -44,24 +44,24 @@ pub use deleted::KeepRequest;
 pub use report::{Dependencies, publish_capacity};
 pub use roots::{outside_volumes, remove_kept_volumes};
 
-/// The driver's name, in StorageClasses as the provisioner.
+/// The name of the local volume driver, which StorageClasses give as their `provisioner`.
 pub const NAME: &str = "local.xebec.io";
 const DIRECTORY: &str = "storage";
-/// The name of the image file with a file system in a volume's folder. A volume with a quota has a directory instead.
+/// The name of the file in a volume's folder that holds its file system image. A volume that is limited by a quota has a directory instead.
 const IMAGE: &str = "image";
 const DATA: &str = "data";
 
 /// A request to create a local volume.
 #[derive(Debug, Clone)]
 pub struct VolumeRequest {
-    /// The volume's permanent name.
+    /// The volume's handle: the name that identifies it for its whole lifetime.
     pub handle: String,
     pub bytes: u64,
     /// The file system type; if empty, one that suits this node is chosen.
     pub fs_type: String,
     /// Whether the volume is a raw block device, without a file system.
     pub block: bool,
-    /// `NAMESPACE/NAME` of the claim.
+    /// The PersistentVolumeClaim that the volume is for, as `NAMESPACE/NAME`.
     pub claim: String,
 }
 
@@ -92,9 +92,9 @@ struct Node {
     name: String,
     folders: Folders,
     keep: Reserved,
-    /// Whether the directory is on the file system of pods' ephemeral storage.
+    /// Whether this directory of local volumes is on the same file system as the pods' ephemeral storage.
     is_on_node_fs: bool,
-    /// The bytes of ephemeral storage that the node's pods request.
+    /// A function that returns how many bytes of ephemeral storage the node's pods request.
     requested: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// The project quotas of the disk on which the volumes' folders are stored, if they are enabled.
     quotas: Option<Quotas>,
@@ -145,7 +145,8 @@ impl LocalVolumes {
         Ok(LocalVolumes { current, earlier })
     }
 
-    /// Makes new volumes leave free the bytes of ephemeral storage that pods request, which `requested` returns.
+    /// Sets the function that returns how many bytes of ephemeral storage the node's pods request. New volumes then leave that much space
+    /// free, if they are on the same file system.
     pub fn leave_to_pods(&self, requested: impl Fn() -> u64 + Send + Sync + 'static) {
         if self.current.is_on_node_fs {
             self.current.requested.get_or_init(|| Box::new(requested));
@@ -171,7 +172,8 @@ impl LocalVolumes {
         self.work(handle, move |node| node.delete(&own)).await
     }
 
-    /// Returns the volume directories, in the order of `roots::open`.
+    /// Returns the directories that hold local volumes, in the order of `roots::open`: first the one for new volumes, then the ones that
+    /// were used earlier.
     fn nodes(&self) -> impl Iterator<Item = &Node> {
         let all = [&self.current].into_iter().chain(&*self.earlier);
         all.map(Arc::as_ref)
@@ -381,8 +383,8 @@ impl Node {
         })
     }
 
-    /// Grows the loop device and file system of a volume that is in use to the size of its image. Any other volume grows when it is
-    /// mounted.
+    /// Grows the loop device and the file system of a volume to the size of its image file, if the volume is in use. A volume that is not
+    /// in use grows when it is next mounted.
     fn fill(&self, image: &Path, description: &Description) -> Result<()> {
         let Some(device) = loop_device::of(image) else {
             return Ok(());
@@ -435,7 +437,8 @@ impl Node {
         Ok(())
     }
 
-    /// Allocates the blocks of an image file up to `bytes`, if the node can spare them. Blocks that it already has stay.
+    /// Allocates disk blocks for an image file until it has `bytes`, and fails if the node does not have enough free space. Blocks that the
+    /// file already has are kept. `new_claim` identifies the claim of a new volume, and is empty if an existing volume grows.
     fn take(&self, image: &Path, bytes: u64, new_claim: &str) -> Result<()> {
         let _guard = self.space.lock();
         image::reserve(image, bytes, |more| self.admit(more, new_claim))
@@ -457,8 +460,8 @@ impl Node {
         }
     }
 
-    /// Rejects an allocation of `bytes` that the node cannot spare; otherwise deletes as many kept volumes as are needed to make room.
-    /// `new_claim` is empty if an existing volume grows.
+    /// Checks that the node has room for `bytes` more bytes of volumes, and fails if it does not. To make room, it purges as many as needed
+    /// of the deleted volumes whose data is still kept. `new_claim` is the claim of a new volume, or empty if an existing volume grows.
     fn admit(&self, bytes: u64, new_claim: &str) -> Result<()> {
         if bytes == 0 {
             return Ok(());
@@ -469,7 +472,8 @@ impl Node {
         self.kept.make_room(self.folders.root(), needed, new_claim)
     }
 
-    /// The bytes that these volumes take from pods' ephemeral storage.
+    /// Returns how many bytes this directory's local volumes take away from the pods' ephemeral storage. It is zero if the directory is on
+    /// another file system.
     fn reserved_on_node_fs(&self) -> u64 {
         if self.is_on_node_fs {
             self.folders
@@ -482,8 +486,8 @@ impl Node {
         }
     }
 
-    /// Returns the size and free space of the volumes' disk. Space that quotas have promised counts as used, even if nothing is written
-    /// yet.
+    /// Returns the total and the free space of the disk that holds the volumes. A volume with a quota counts as using its whole quota, even
+    /// if nothing is written to it yet.
     fn unpromised(&self) -> Result<Supply> {
         let all = self.folders.all().into_iter();
         let with_quota = all.filter(|(_, volume)| volume.project.is_some());
@@ -500,8 +504,8 @@ impl Node {
         })
     }
 
-    /// Returns the disk's space as it is available to new volumes: the space of kept volumes counts as free, and the space that pods
-    /// request does not.
+    /// Returns the disk space that is available for new volumes. The space of deleted volumes that are still kept counts as free, and the
+    /// space that pods have requested counts as used.
     fn disk(&self) -> Result<Supply> {
         let Supply { free, all } = self.unpromised()?;
         let kept = self.kept.beside(self.folders.root());

@@ -18,7 +18,7 @@ use super::usage::fs_usage;
 
 /// The file system with which an empty disk is formatted by default, as by the kubelet.
 const DEFAULT_FS_TYPE: &str = "ext4";
-/// The number of bytes at each end of a disk that hold the signatures of its content.
+/// The number of bytes at the start and at the end of a disk in which signatures, such as those of file systems, are stored.
 const SIGNATURE_BYTES: u64 = 2 << 20;
 
 /// The driver of `local` PersistentVolumes. A volume's context has its `path`.
@@ -183,7 +183,7 @@ fn is_empty(disk: &str) -> Result<bool> {
     look()
 }
 
-/// Reads both ends of a disk, and fails if the disk cannot be read there.
+/// Reads the beginning and the end of a disk, where the signatures of its content are stored. Fails if either cannot be read.
 fn read_ends(disk: &Path) -> io::Result<()> {
     let mut disk = File::open(disk)?;
     let size = disk.seek(SeekFrom::End(0))?;

@@ -1,11 +1,11 @@
-//! PersistentVolumes of the type `local`, on a directory and on a disk, which is a loop device here.
+//! Tests of PersistentVolumes of the type `local`, backed by a directory or by a disk. The tests use a loop device as the disk.
 
 use node_io::find_program;
 
 use super::*;
 use crate::driver::{AccessMode, Context};
 
-/// A disk for one test.
+/// A loop device, backed by a temporary file, that serves as a disk for one test.
 struct Disk {
     device: PathBuf,
     directory: tempfile::TempDir,
@@ -106,7 +106,8 @@ async fn a_read_only_disk_is_not_formatted() {
     assert!(is_empty(disk.device.to_str().expect("text")).expect("readable"));
 }
 
-/// This test uses xfs, which needs no further capability to grow while it is mounted.
+/// Checks that a mounted file system grows when its disk is enlarged. The test uses xfs, which needs no additional capability to grow while
+/// it is mounted.
 #[tokio::test]
 async fn file_system_grows_when_its_disk_is_enlarged() {
     let Some(disk) = Disk::new() else { return };

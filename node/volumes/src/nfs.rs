@@ -109,7 +109,7 @@ fn options(flags: &[String], read_only: bool) -> String {
     all.join(",")
 }
 
-/// Runs `mount` with a timeout. A server that does not respond blocks no thread.
+/// Runs `mount` asynchronously with a timeout, so that an NFS server that does not respond blocks no thread.
 async fn mount(arguments: &[&str]) -> Result<()> {
     let mut command = tokio::process::Command::from(command("mount", arguments)?);
     let command = command.stdin(Stdio::null()).kill_on_drop(true);

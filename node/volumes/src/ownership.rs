@@ -1,4 +1,4 @@
-//! Who may read a volume: permission bits and the pod's fsGroup.
+//! Sets who may read a volume's files, through their permission bits and the pod's `fsGroup`.
 //!
 //! Upstream: `pkg/volume/volume_linux.go`.
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_that_already_has_the_group_is_not_walked_again() {
+    fn fs_group_change_is_skipped_on_request_if_the_volume_root_already_has_the_group() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

@@ -1,4 +1,4 @@
-//! Rewrites certificates in PEM without the comments and headers around them. Pure.
+//! Re-encodes certificates as plain PEM blocks, without the comments and headers around them. It does no I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

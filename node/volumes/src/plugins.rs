@@ -12,7 +12,7 @@ type SetUpFuture<'a> = BoxFuture<'a, Result<Ready, Failure>>;
 
 /// An in-tree volume plugin.
 pub(super) struct VolumePlugin {
-    /// The plugin's name, as the kubelet has it after `kubernetes.io/`.
+    /// The plugin's name, which is the kubelet's name for it without the prefix `kubernetes.io/`.
     pub(super) name: &'static str,
     is: fn(&Volume) -> bool,
     /// The function that sets the volume up, or brings it up to date. It is called again whenever something has changed.

@@ -39,7 +39,8 @@ const FIRST_CERTIFICATE_WAIT: Duration = Duration::from_secs(5);
 struct Source {
     signer: String,
     state: watch::Receiver<State>,
-    /// Makes the task compare the certificate with the clock, which may have jumped.
+    /// Wakes the task that maintains this pod certificate, so that it compares the certificate's times with the clock again. The clock may
+    /// have jumped.
     check_clock: Arc<Notify>,
     _task: AbortOnDropHandle<()>,
 }
@@ -51,13 +52,13 @@ type PodSources = HashMap<(String, usize), Source>;
 pub(crate) struct PodCertificates {
     requests: Arc<Requests>,
     recorder: Recorder,
-    /// The objects that the node keeps for a start without masters, unless it keeps none.
+    /// The offline store, in which the node keeps objects so that it can start without a master. It is `None` if the node keeps no objects.
     offline: Option<Store>,
     pods: Arc<Mutex<HashMap<String, PodSources>>>,
     _metrics: Collector,
 }
 
-/// Writes the number of sources by signer and state.
+/// Writes the metric `kubelet_podcertificate_states`: the number of `podCertificate` volume sources, by signer and state.
 fn write_metrics(pods: &HashMap<String, PodSources>, page: &mut Page) {
     const NAME: &str = "kubelet_podcertificate_states";
     let (now, mut counts) = (Timestamp::now(), BTreeMap::<_, f64>::new());
@@ -100,7 +101,8 @@ impl PodCertificates {
         }
     }
 
-    /// Starts the tasks of the pod's sources, unless they run. `changed` is notified whenever a source has a new result.
+    /// Starts a renewal task for each `podCertificate` source of the pod's projected volumes that has none yet. `changed` is notified
+    /// whenever a source has a new result.
     pub(crate) fn track(&self, pod: &Pod, pod_dir: &Path, changed: &Arc<Notify>) {
         for volume in spec::volumes(pod) {
             let sources = volume
@@ -144,7 +146,7 @@ impl PodCertificates {
         self.pods.lock().remove(pod_uid);
     }
 
-    /// Returns the current key and certificate of a source.
+    /// Returns the current key and certificate for the `podCertificate` source at `index` in the pod's projected volume `volume`.
     pub(crate) async fn get(
         &self,
         pod: &Pod,

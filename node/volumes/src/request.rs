@@ -18,7 +18,7 @@ pub(super) struct Request<'a> {
     pub(super) sources: &'a Sources,
     pub(super) node: &'a NodeFields,
     pub(super) pod_size: &'a PodSize,
-    /// The name of the plugin.
+    /// The name of the volume plugin that handles the volume.
     pub(super) plugin: &'static str,
 }
 

@@ -1,4 +1,5 @@
-//! The SELinux label with which a pod's volume is mounted as a whole, so that the runtime need not relabel its files. Pure.
+//! Determines the SELinux label with which a pod's volume is mounted as a whole, so that the runtime need not relabel its files. It does no
+//! I/O.
 //!
 //! Upstream: `pkg/volume/util/selinux.go`.
 
@@ -50,8 +51,8 @@ pub(super) fn mount_label(
     Ok(labels.pop_first().unwrap_or_default())
 }
 
-/// Returns the label of a container's files, or `None` if the runtime chooses the level. `contexts` has a line
-/// `file = "USER:ROLE:TYPE:LEVEL"` with the defaults.
+/// Returns the SELinux label for a container's files, or `None` if `options` has no level, so that the runtime chooses one. `contexts` is
+/// text with a line `file = "USER:ROLE:TYPE:LEVEL"`, which gives the defaults.
 fn file_label(options: &SELinuxOptions, contexts: &str) -> Option<String> {
     let level = options.level.as_deref().filter(|level| !level.is_empty())?;
     let mut lines = contexts.lines().filter_map(|line| line.split_once('='));

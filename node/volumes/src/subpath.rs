@@ -1,5 +1,5 @@
-//! subPath mounts: a part of a volume, bound to a path of its own so that no symbolic link made in the volume by a container can
-//! lead out of it.
+//! Mounts a `subPath` of a volume. The subdirectory or file is bind-mounted at a separate path, so that no symbolic link that a container
+//! creates in the volume can lead out of the volume.
 //!
 //! Upstream: `pkg/volume/util/subpath`.
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn subpaths_stay_in_their_volume_and_can_be_mounted_again() {
+    fn subpath_mounts_cannot_escape_their_volume_and_can_be_repeated() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

@@ -6,7 +6,8 @@ use nix::mount::MsFlags;
 use node_core::mounts;
 use node_core::mounts::MountError;
 
-/// Mounts a tmpfs, of `limit` bytes if given, unless one is there already. True if it is new; its mode is then 1777.
+/// Mounts a tmpfs at `path`, limited to `limit` bytes if given, unless one is already mounted there. Returns `true` if it made a new mount,
+/// whose mode is then 1777.
 pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, MountError> {
     let size = limit.map(|bytes| format!("size={bytes}"));
     let unswappable = size
@@ -16,7 +17,8 @@ pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, MountError>
     mount_once(path, "tmpfs", Some(unswappable)).or_else(|_| mount_once(path, "tmpfs", size))
 }
 
-/// Mounts huge pages of `size` bytes each, unless they are there already. True if they are new; their mode is then 0777.
+/// Mounts a hugetlbfs with a page size of `size` bytes at `path`, unless one is already mounted there. Returns `true` if it made a new
+/// mount, whose mode is then 0777.
 pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, MountError> {
     mount_once(
         path,

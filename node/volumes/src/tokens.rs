@@ -30,7 +30,7 @@ struct Token {
     text: String,
     expires: Timestamp,
     refresh_at: Timestamp,
-    /// The clock's jumps as of the time when the token was issued. After a further jump, the token's two times are meaningless.
+    /// Detects steps of the wall clock since the token was issued. After such a step, `expires` and `refresh_at` are meaningless.
     issued: ClockSteps,
 }
 

@@ -1,4 +1,4 @@
-//! The file of a `clusterTrustBundle` source of a projected volume. Pure.
+//! Builds the file content for a `clusterTrustBundle` source of a projected volume. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/clustertrustbundle`.
 

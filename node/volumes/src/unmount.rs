@@ -14,7 +14,7 @@ impl Volumes {
         self.claims.tear_down(uid).await
     }
 
-    /// Waits until every volume that no pod has is unstaged.
+    /// Waits until every volume that no pod uses has been unstaged.
     pub async fn unstaged(&self) {
         self.claims.unstaged().await;
     }

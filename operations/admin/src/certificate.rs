@@ -1,4 +1,5 @@
-//! `xebec certificate`: the cluster's CA and keys, through the API of the masters, which do the work.
+//! Implements `xebec certificate`, which manages the cluster's CA and keys. The command only calls the masters' API, and the masters do the
+//! work.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/certs.go`.
 

@@ -48,8 +48,8 @@ fn connect(mut config: Config) -> kube::Result<Client> {
 }
 
 impl ClusterAccess {
-    /// Returns the client configuration, which connects to masters directly, as the services do. A machine's `HTTPS_PROXY` is meant for its
-    /// image pulls.
+    /// Returns the client configuration. The client connects to the masters without a proxy, as Xebec's systemd services do, because a
+    /// machine's `HTTPS_PROXY` is meant for its image pulls.
     pub async fn config(&self) -> Result<Config> {
         let path = self.path();
         let mut kubeconfig = locate::read(&path)?;

@@ -1,4 +1,5 @@
-//! `xebec explain-connection`: which NetworkPolicies allow or deny a connection. For two pods it reads only their namespaces.
+//! `xebec explain-connection`: shows which NetworkPolicies allow or deny a connection. For a connection between two pods, it reads objects
+//! only from the namespaces of those pods.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -24,7 +24,7 @@ pub struct Options {
     /// The Kubernetes version to change to. If `None`, the current version is only shown.
     pub version: Option<KubernetesVersion>,
     pub dry_run: bool,
-    /// How long to wait for the masters, and then for the nodes.
+    /// The timeout for the masters to change to the new version, and then for the nodes to do so.
     pub timeout: Duration,
     pub output: Output,
 }
@@ -125,7 +125,8 @@ fn ensure_none<'a>(what: &str, awaited: impl Iterator<Item = &'a str>) -> Result
     Ok(())
 }
 
-/// Returns whether the node is about to report `version`. A kubelet has its own version, and an old agent keeps the one that it knows.
+/// Returns whether the node is Ready and is expected to report the Kubernetes `version`, but does not yet. This is never expected of a
+/// kubelet, which reports its own version, or of an agent that is too old to know `version`.
 fn is_awaited(node: &Node, version: KubernetesVersion) -> bool {
     let info = node
         .status

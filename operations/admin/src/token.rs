@@ -20,7 +20,8 @@ use masters::settings;
 
 use crate::cluster::ClusterAccess;
 
-/// Prints the address at which to join, if the masters share one address. It does not use standard output, which scripts read as the token.
+/// Prints the command with which a new machine joins the cluster, if the masters share a virtual IP address. It prints to standard error,
+/// because scripts read the token from standard output.
 pub async fn print_hint(cluster: &ClusterAccess, role: Role) -> Result<()> {
     let vip = settings::saved_api_vip(&cluster.data_dir());
     // A kubeconfig may lead to another cluster than this machine's.

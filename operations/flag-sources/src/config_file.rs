@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use crate::{Flag, Flags, Takes, ValueType};
 pub use drop_ins::Configuration;
 
-/// The flags whose single value is a whole list. If such a flag is given twice, the last value applies.
+/// The flags that take a whole list as one value. If such a flag is given twice, the last value replaces the earlier one.
 const WHOLE_LISTS: [&str; 8] = [
     "authorization-mode",
     "cluster-cidr",
@@ -69,7 +69,8 @@ pub fn parse(text: &str, command: &Flags) -> Result<Map<String, Value>> {
     Ok(found)
 }
 
-/// Interprets a value according to its flag's type, given the value as YAML `typed` it and as it was `written`.
+/// Converts a value from the configuration file to the type of its flag. `typed` is the value with the type that YAML infers, and `written`
+/// is the same value as its original text.
 fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
     if let (Value::Array(typed), Value::Array(written)) = (typed, written) {
         let items = typed.iter().zip(written);

@@ -19,7 +19,7 @@ use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
 /// The maximum edit distance at which an unknown key is assumed to be a misspelling of a flag.
 const MAX_TYPO_EDITS: usize = 2;
-/// The flags that take a value for each IP family. k3s also takes the two values from two flags.
+/// The flags that take one value for each IP family. k3s also accepts the two values as two occurrences of the flag.
 const DUAL_STACK: [&str; 5] = [
     "cluster-cidr",
     "cluster-dns",
@@ -41,7 +41,8 @@ pub fn check_command(name: &OsStr) -> Result<()> {
 /// The command whose flags are gathered: `xebec server`, `agent` or `witness`.
 pub struct Role {
     pub flags: Flags,
-    /// The flags of `xebec server`. The other roles skip them in a file that all machines share.
+    /// The flags of `xebec server`. Machines in other roles ignore these flags in a configuration file, because all machines may share one
+    /// file.
     pub master_flags: Flags,
     pub invalid_values: Box<InvalidValues>,
 }
@@ -59,7 +60,7 @@ pub struct Translation<'c> {
 #[derive(Default)]
 pub struct Line {
     pub arguments: Vec<OsString>,
-    /// The notices about given settings that have no effect.
+    /// The messages that tell the user which of the given k3s settings have no effect.
     pub notices: Vec<String>,
     /// The source that last set each flag, keyed by flag name. Flags that were given directly on the command line are omitted.
     pub sources: BTreeMap<String, String>,
@@ -148,7 +149,8 @@ impl<'c> Translation<'c> {
         Ok(())
     }
 
-    /// Adds the arguments of a file, or of the command line.
+    /// Translates k3s arguments and adds them to the result. `file` is the configuration file that they come from, or `None` for the
+    /// command line.
     pub fn add(&mut self, arguments: &[OsString], file: Option<&str>) {
         let mut addresses = BTreeMap::new();
         let mut rest = arguments.iter().peekable();
@@ -222,8 +224,8 @@ impl<'c> Translation<'c> {
         Ok(self.line)
     }
 
-    /// Converts `--node-name` to lower case, as k3s and the kubelet do because the API requires it. A machine without a node keeps its
-    /// name.
+    /// Converts `--node-name` to lower case, as k3s and the kubelet do because the API requires it. The name is left unchanged on a machine
+    /// that runs no node agent.
     fn lower_node_name(&mut self) {
         let arguments = &mut self.line.arguments;
         let has_node = self.role.flags.find("kubelet-arg").is_some()

@@ -1,4 +1,5 @@
-//! The add-ons of k3s and kubeadm that Xebec has built in or lacks, and how their objects are recognized.
+//! Lists the add-ons of k3s and kubeadm, says for each whether Xebec has a built-in replacement, and recognizes the objects that belong to
+//! each.
 
 use api_machinery::{ObjectExt, is_mirror};
 use serde_json::Value;

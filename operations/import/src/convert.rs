@@ -55,11 +55,12 @@ pub struct Converter {
     table: KindTable,
     /// The built-in kinds, keyed by their path below the prefix, such as `services/specs`.
     kinds: HashMap<String, Arc<Kind>>,
-    /// The node ports and IPAddresses that Services need, and the IPAddresses that the source has (from 1.33 on).
+    /// The store keys and values that allocate the node ports and IPAddresses of the converted Services. The IPAddresses that the source
+    /// cluster already has (from 1.33 on) are tracked in `addresses`, and are removed from this map at the end.
     allocations: BTreeMap<Bytes, Bytes>,
     addresses: HashSet<Bytes>,
-    /// The Services whose conversion is deferred to the end, when it is known which of them, by namespace and name, k3s' ServiceLB has
-    /// served.
+    /// The LoadBalancer Services whose conversion is deferred to the end of the import. Only then is it known which Services, identified by
+    /// namespace and name, k3s' ServiceLB has served.
     load_balancers: Vec<(Bytes, Value)>,
     served_by_k3s: HashSet<(String, String)>,
     survey: Survey,
@@ -194,7 +195,8 @@ impl Converter {
         Some(encode(&object))
     }
 
-    /// Returns the name of its category if the object describes the old API servers and would otherwise stay forever.
+    /// Recognizes an object that describes the source cluster's API servers and that nothing would ever delete after the import. Returns
+    /// the name of the category of such an object, or `None` for any other object.
     fn obsolete(&self, resource: &str, object: &Value) -> Option<&'static str> {
         match resource {
             "leases" => object

@@ -11,7 +11,7 @@ use rcgen::{KeyPair, PublicKeyData};
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-/// Why the directory cannot be used.
+/// The reason why the directory with the source cluster's certificates and keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(
@@ -37,7 +37,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// The names in the old API server's certificate, without those that every cluster has.
+    /// Returns the subject alternative names of the old API server's certificate, except the standard ones that every cluster has, such as
+    /// `kubernetes` and `localhost`.
     pub fn tls_sans(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str).filter(|name| {
             !["kubernetes", "localhost", "127.0.0.1", "::1"].contains(name)

@@ -154,7 +154,8 @@ fn aes_gcm(secret: &[u8], stored_at: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     Some(plain.ok()?.to_vec())
 }
 
-/// Decrypts a value of the `secretbox` provider. In NaCl's construction, the first 32 bytes of the key stream are the key of the tag.
+/// Decrypts a value that the `secretbox` encryption provider wrote. As in NaCl, the first 32 bytes of the key stream are the Poly1305 key
+/// that verifies the authentication tag.
 fn secretbox(secret: &[u8], _: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     let (nonce, data) = data.split_at_checked(24)?;
     let (tag, data) = data.split_at_checked(16)?;

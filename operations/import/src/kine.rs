@@ -1,4 +1,4 @@
-//! k3s' SQLite file: kine's one table, a log in which the last row of a name is its value.
+//! Reads k3s' SQLite file. It has kine's single table, which is a log: the last row with a given name holds the current value of that key.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use url::Url;
 const LATEST: &str =
     "FROM kine WHERE id IN (SELECT MAX(id) FROM kine GROUP BY name) AND deleted = 0";
 
-/// Why the file cannot be read.
+/// The reason why a kine SQLite database file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum KineError {
     #[error(transparent)]

@@ -37,7 +37,7 @@ pub struct Options {
 /// Xebec's own flags, into which the old settings are translated.
 #[derive(Clone, Copy)]
 pub struct OwnFlags {
-    /// Describes `xebec server` or `xebec agent`, by the name of the subcommand.
+    /// A function that returns the description of `xebec server` or `xebec agent`, given the name of the subcommand.
     pub role: fn(&str) -> Role,
     pub label_rules: &'static LabelRules,
 }
@@ -49,12 +49,12 @@ pub struct MachineState {
     pub is_installed: bool,
     /// Whether the machine is part of a cluster already.
     pub has_begun: bool,
-    /// Whether a flag names a master to join at.
+    /// Whether the machine's flags give the URL of a master to join.
     pub has_master: bool,
     pub has_token: bool,
 }
 
-/// Reads the old installation, and plans the replacement of one part of it.
+/// Reads the old installation, and plans the migration of `part` of it to Xebec: the control plane or the node.
 pub fn plan(part: Part, join: Option<&str>, token: Option<&str>, own: OwnFlags) -> Result<Plan> {
     ensure!(
         machine::is_root(),

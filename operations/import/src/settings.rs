@@ -27,9 +27,10 @@ pub struct Sources {
     kubeadm: Values,
     /// The flags of k3s servers, and of the static pods of kube-apiserver and kube-controller-manager.
     pub flags: Values,
-    /// The names of the flags that each node of k3s had. Their values may be secrets.
+    /// The names of the flags that each k3s node was started with, keyed by node. The values are not kept, because they may be secrets.
     pub node_flags: BTreeMap<String, BTreeSet<String>>,
-    /// The Service ranges from the allocators' bitmaps, which remain when ServiceCIDRs take over.
+    /// The primary and the secondary Service CIDR, read from the stored bitmaps of the IP allocators. Those bitmaps still exist in clusters
+    /// that have switched to ServiceCIDR objects.
     service_ranges: [Option<String>; 2],
     in_effect: Values,
     pod_cidrs: Vec<IpNet>,
@@ -48,7 +49,8 @@ fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
     list.iter().filter_map(Value::as_str)
 }
 
-/// Returns the names of the flags in a command line. For a flag such as `--kubelet-arg`, the name in its value is included.
+/// Returns the names of the flags in a command line. A flag that passes another flag to a component is listed together with that flag's
+/// name, as in `kubelet-arg NAME`.
 fn flag_names(line: &[Value]) -> BTreeSet<String> {
     let (mut words, mut names) = (texts(line), BTreeSet::new());
     while let Some(flag) = words.find_map(|word| word.strip_prefix("--")) {
@@ -233,8 +235,8 @@ impl Sources {
         self.flags.get(name).map_or("", String::as_str)
     }
 
-    /// Returns the network settings for the new cluster. Xebec takes over what the k3s process did. Components that ran in pods keep
-    /// running, so Xebec's counterparts are turned off.
+    /// Returns the network settings for the new cluster. Xebec takes over the network functions that were built into the k3s process.
+    /// Network components that ran in pods keep running, so Xebec's counterparts of them are turned off.
     fn network(&self, is_k3s: bool) -> Values {
         let mut values = Values::new();
         let backend = match (is_k3s, self.flag("flannel-backend")) {

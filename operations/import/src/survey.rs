@@ -1,4 +1,4 @@
-//! The findings about a cluster that are collected while its objects are converted, and whether it can be imported.
+//! Collects findings about the source cluster while its objects are converted, and decides whether the cluster can be imported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,8 @@ impl Survey {
         }
     }
 
-    /// Notes that the source has an object of `kind`. An older cluster may have switched on a kind that only a later version serves.
+    /// Records that the source cluster has an object of `kind`, which raises the source's assumed Kubernetes version to the first one that
+    /// serves the kind. An older cluster may have enabled a kind that only a later version serves by default.
     pub(crate) fn note_kind(&mut self, kind: &Kind) {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
         let first = versions.find(|version| kind.is_served(Features::of(*version)));

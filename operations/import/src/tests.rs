@@ -1,4 +1,5 @@
-//! Tests of the converter with values that the upstream cluster in the system tests does not write.
+//! Tests of the import's converter with stored values that the system tests do not cover, because their upstream cluster does not write
+//! such values.
 
 use api_machinery::ObjectExt;
 use cluster_settings::Values;
@@ -132,7 +133,7 @@ fn ciphertext_of_any_length_fails_to_decrypt_with_a_wrong_key() {
 }
 
 #[test]
-fn only_services_of_the_k3s_load_balancer_lose_their_addresses() {
+fn import_clears_load_balancer_addresses_only_of_services_that_k3s_servicelb_served() {
     let mut converter = converter();
     for name in ["a", "b"] {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "n", "name": name},

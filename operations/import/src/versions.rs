@@ -1,6 +1,7 @@
 //! Converts a built-in object from the version in which kube-apiserver has stored it to the version in which Xebec stores it.
 //!
-//! Upstream stores a kind as beta for a release after it became stable, CRDs always, and never rewrites an object by itself.
+//! Old versions occur because upstream keeps storing a kind in its beta version for one release after the kind has become stable, and
+//! always stores CRDs as beta. It also never rewrites a stored object by itself.
 //!
 //! Upstream: `pkg/kubeapiserver/default_storage_factory_builder.go`.
 
@@ -119,7 +120,7 @@ fn rename(object: &mut Value, from: &[&str], to: &[&str]) {
     }
 }
 
-/// Converts a CRD from `v1beta1`, which has the fields that all versions share only once, in `spec`, to `v1`.
+/// Converts a CRD from `v1beta1` to `v1`. The fields that `v1beta1` holds once in `spec` for all versions are copied into each version.
 fn crd_to_v1(crd: &mut Value) {
     let Some(spec) = crd.get_mut("spec") else {
         return;
@@ -163,8 +164,8 @@ fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut
         .flatten()
 }
 
-/// Converts a PodDisruptionBudget's selector to `v1`. An empty selector selected no pod before, and selects all pods in `v1`. Each version
-/// expresses the other's meaning with a reserved label.
+/// Converts a PodDisruptionBudget's selector from `v1beta1` to `v1`. An empty selector selects no pods in `v1beta1`, but all pods in `v1`.
+/// Each version uses a requirement on a reserved label to express what the empty selector means in the other version.
 fn budget_to_v1(budget: &mut Value) {
     let reserved = |operator: &str| json!({"matchExpressions": [{"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", "operator": operator}]});
     match budget.pointer_mut("/spec/selector") {

@@ -32,10 +32,10 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 /// The flag, address and port of a TCP listener.
 pub type Listener = (&'static str, IpAddr, u16);
 
-/// The flags of a role, as the checks need them.
+/// The flags of the machine's role (master, witness or agent), in the form that the preflight checks need.
 pub struct Options {
     pub role: Role,
-    /// The advertise address of a master or witness, if its flags decide it.
+    /// The advertise address of a master or witness, if its flags specify one.
     pub advertise_address: Option<IpAddr>,
     /// The primary address of `--node-ip`.
     pub node_ip: Option<IpAddr>,
@@ -44,9 +44,9 @@ pub struct Options {
     /// The cluster's settings. A node knows none before it has joined.
     pub settings: Option<ClusterSettings>,
     pub listeners: Vec<Listener>,
-    /// The listeners for metrics, without which a master runs too.
+    /// The listeners for metrics. They are optional, because a master can also run without them.
     pub optional_listeners: Vec<Listener>,
-    /// The error, if a master could not start with its addresses.
+    /// The error with which a master's start would fail because of its configured addresses, if any.
     pub address_error: Option<anyhow::Error>,
     /// The findings of the check `security`, which loads a master's flags and files as its start does.
     pub security: Vec<PreflightFailure>,
@@ -54,7 +54,7 @@ pub struct Options {
     pub addons: Option<Vec<PreflightFailure>>,
     /// The flags with which a master founds or joins a cluster, or `None` for another role.
     pub master: Option<masters::Options>,
-    /// The error, if the start would reject `--log-level` or an agent's `--token`.
+    /// The error with which the service would fail to start, if `--log-level` or an agent's `--token` is invalid.
     pub flag_error: Option<anyhow::Error>,
     /// The file of `--write-kubeconfig`.
     pub kubeconfig_copy: Option<PathBuf>,
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_missing_permission_is_excused() {
+    fn only_preflight_failures_caused_by_a_missing_permission_are_made_non_fatal() {
         for (errno, is_fatal) in [
             (Errno::EACCES, false),
             (Errno::EPERM, false),

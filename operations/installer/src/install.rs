@@ -1,4 +1,5 @@
-//! `xebec install`: binary, unit and configuration of a master or node, and its start. Run again, it changes only what differs.
+//! `xebec install`: installs the binary, the service unit and the configuration of a master or node, and starts the service. When it is run
+//! again, it changes only what differs.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
@@ -241,7 +242,7 @@ fn provide_images(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Prints what a start that takes long is waiting for, each cause once.
+/// Reports progress during a slow start of the service: it prints what the start is waiting for, each cause only once.
 struct Progress {
     cluster: ClusterAccess,
     next: Instant,

@@ -42,7 +42,7 @@ impl Role {
         }
     }
 
-    /// Whether the machine is part of a cluster already. It is true if this user may not look into the data directory.
+    /// Returns whether the machine is already part of a cluster. Also returns true if the current user may not read the data directory.
     pub fn has_begun(&self) -> bool {
         let marker = match self.service {
             Service::SERVER => "server/store",

@@ -1,4 +1,5 @@
-//! `xebec upgrade`: changes the version of every machine, one at a time. It keeps no state of its own: run again, it finds what is left.
+//! `xebec upgrade`: changes the version of every machine, one at a time. It keeps no state of its own: when it is run again, it finds the
+//! machines that still have to be changed.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/upgrade`.
 
@@ -155,7 +156,7 @@ async fn plan<'a>(
     Ok(in_order(changes))
 }
 
-/// The machines whose build changes, in the order of their restarts.
+/// Returns the `changes` that install a different build on their machine, sorted in the order in which the machines are restarted.
 fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     changes.retain(|change| change.from != change.to);
     changes.sort_by_key(Change::order);
@@ -202,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_restarts_the_leader_last_of_the_masters_and_nodes_are_never_newer() {
+    fn restart_order_puts_the_leader_after_other_masters_and_keeps_nodes_no_newer_than_masters() {
         let machines = [
             ("leader", Service::SERVER),
             ("follower", Service::SERVER),

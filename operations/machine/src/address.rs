@@ -1,4 +1,5 @@
-//! Handles an address that is assigned late or changes, as with DHCP. While there is none, the check `address` fails.
+//! Handles a machine IP address that is assigned late or that changes, as with DHCP. The health check `address` fails while the machine has
+//! no address.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -12,8 +13,8 @@ use crate::detect::{Assigned, Search, addresses};
 const POLL: Duration = Duration::from_secs(1);
 /// The number of polls after which a new address on the same interface counts as a change.
 const SAME_INTERFACE_POLLS: u32 = 3;
-/// The number of polls after which a new address on another interface counts as a change. It is higher, because the first link may be down
-/// only for a moment.
+/// The number of polls after which a new address on another interface counts as a change of the machine's address. It is higher than
+/// `SAME_INTERFACE_POLLS`, because the original interface may be down only for a moment.
 const OTHER_INTERFACE_POLLS: u32 = 60;
 
 fn check(health: &Health) -> Check {
@@ -107,7 +108,8 @@ struct Change {
 }
 
 impl Change {
-    /// Records one poll, and returns the new address once it counts as a change. `held` is the interface that has the current address.
+    /// Records one poll of the machine's addresses. Returns the address of `candidate` once it has been seen in enough consecutive polls to
+    /// count as the machine's new address. `held` is the interface that still has the current address, if any.
     fn observe(&mut self, held: Option<String>, candidate: Option<Assigned>) -> Option<IpAddr> {
         let before = self.pending.take();
         if held.is_some() {
@@ -132,8 +134,8 @@ impl Change {
 mod tests {
     use super::*;
 
-    /// Simulates polls, and returns the number of the poll that detects a change. Each phase gives the number of polls, whether eth0 has
-    /// the current address, and the default address with its interface.
+    /// Simulates polls of the machine's address, and returns the number (from 1) of the poll that detects a change. Each phase is a number
+    /// of polls, whether eth0 has the current address during them, and the default address as `INTERFACE IP`.
     fn changed_at(phases: &[(usize, bool, &str)]) -> Option<usize> {
         let mut change = Change::default();
         change.observe(Some("eth0".into()), None);
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn address_counts_as_changed_only_after_a_lasting_replacement() {
+    fn machine_address_counts_as_changed_only_after_another_has_replaced_it_for_a_while() {
         let (new, other) = ("eth0 192.0.2.9", "wlan0 198.51.100.9");
         assert_eq!(changed_at(&[(9, false, new)]), Some(3), "a new DHCP lease");
         assert_eq!(changed_at(&[(99, false, ""), (9, false, new)]), Some(102));

@@ -15,8 +15,8 @@ use crate::service::Service;
 const POLL: Duration = Duration::from_secs(1);
 /// Where local volumes are, below the data directory; often a link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
-/// The marker files of an unfinished restore, join or rejoin, which leaves one of them and no store. The next start completes the
-/// operation.
+/// The marker files of an unfinished restore, join or rejoin. Such an operation leaves one of these files, and no store, in the data
+/// directory. The next start completes the operation.
 const UNDER_WAY: [&str; 3] = [
     "server/staging/plan.json",
     "server/joined.json",
@@ -54,7 +54,7 @@ pub struct DataDisk {
     data_dir: PathBuf,
     /// A file in the data directory that exists from the first successful start on.
     file: PathBuf,
-    /// The path of the local volumes, which must not lead through a dangling link either.
+    /// The path of the directory for local volumes. Like the data directory, it must not lead through a dangling symbolic link.
     volumes: Option<PathBuf>,
     /// The file that records that the service has data, or `None` unless this process is the installed service.
     record: Option<PathBuf>,
@@ -90,7 +90,7 @@ impl DataDisk {
         }
     }
 
-    /// Waits until [`Self::check`] passes; the check `data-dir` fails meanwhile.
+    /// Waits until [`Self::check`] succeeds. Until then, the health check `data-dir` is reported as failing.
     pub async fn wait(&self, health: &Health) {
         let check = health.check("data-dir", "");
         while let Err(missing) = self.check() {
@@ -100,8 +100,8 @@ impl DataDisk {
         check.pass();
     }
 
-    /// Records that the service has data. Call it once the machine is part of a cluster. A read-only `/etc` does not keep the service from
-    /// running.
+    /// Writes a marker beside the installed service's configuration, which records that the service has data. Call it once the machine is
+    /// part of a cluster. If the write fails, as with a read-only `/etc`, it only logs a warning.
     pub fn record(&self) {
         if let Some(record) = self.record.as_deref().filter(|r| !self.is_recorded(r))
             && let Err(error) = atomic_file::write(record, self.line(), 0o644)
@@ -119,8 +119,8 @@ impl DataDisk {
         self.file.exists() || under_way.any(|file| file.exists())
     }
 
-    /// Returns whether `record` names this data directory. A different `--data-dir` than the recorded one is a deliberate choice, not a
-    /// missing disk.
+    /// Returns whether the file `record` names this data directory. If it names another directory, the operator has changed `--data-dir` on
+    /// purpose, which must not be mistaken for a missing disk.
     fn is_recorded(&self, record: &Path) -> bool {
         std::fs::read(record).is_ok_and(|recorded| recorded == self.line())
     }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_data_directory_counts_as_a_first_start_only_once() {
+    fn empty_data_directory_is_accepted_at_the_first_start_but_later_reported_as_missing_data() {
         for service in Service::ALL {
             let root = tempfile::tempdir().unwrap();
             let disk = |data_dir: &str| DataDisk {

@@ -1,7 +1,7 @@
-//! The problems of the server or agent on this machine, for `xebec status` and `systemctl status`.
+//! Reports the health problems of the server or agent on this machine to `xebec status` and `systemctl status`.
 //!
-//! An abstract Unix socket that is named after the data directory. It needs no address, certificate, quorum or disk, so it
-//! responds from the first moment, whatever the process is waiting for.
+//! The report is served on an abstract Unix socket that is named after the data directory. The socket needs no network address,
+//! certificate, quorum or disk, so it responds from the start of the process, whatever the process is waiting for.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 pub use address::{address_changed, wait_for_address, wait_until_assigned};
 pub use detect::{Search, has_only_ipv6, second_address};
 
-/// The host's name in the form that node names have.
+/// Returns the host name in lower case, as node names require.
 pub fn node_name() -> Result<String> {
     let name =
         std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
@@ -37,7 +37,8 @@ pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
 }
 
-/// The address that a master advertises, if its flags decide it.
+/// Returns the address that a master advertises if its flags determine it: the `given` advertise address, or else the `bound` address
+/// unless that is unspecified.
 pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
     given.or((!bound.is_unspecified()).then_some(bound))
 }

@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How long systemd may take to say whether the system is stopping.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time that the service gets for its own stop after its pods have stopped, the same as its unit's `TimeoutStopSec`.
+/// How long the service may take to stop after its pods have stopped. It equals `TimeoutStopSec` in its systemd unit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// SIGTERM and SIGINT: the first asks for a clean stop, a second one stops at once.

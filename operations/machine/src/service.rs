@@ -40,7 +40,8 @@ pub enum State {
 pub trait InitSystem: Send + Sync {
     /// Returns whether the machine was booted with this init system.
     fn is_booted(&self) -> bool;
-    /// Writes the service's definition, and returns whether it has changed. The service must wait for the disks of both directories.
+    /// Writes the service's definition, and returns whether it has changed. The definition must make the service wait until the disks of
+    /// `data_dir` and `local_storage` are mounted.
     fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>)
     -> Result<bool>;
     fn enable(&self) -> Result<()>;
@@ -64,7 +65,7 @@ pub trait InitSystem: Send + Sync {
 pub struct Service {
     /// The subcommand that the service runs.
     pub role: &'static str,
-    /// The text of the service's unit, for a binary at [`LOCAL`].
+    /// The text of the service's systemd unit file, written for a binary that is installed at [`LOCAL`].
     pub unit: &'static str,
 }
 
@@ -107,7 +108,8 @@ impl Service {
         self.config_file().with_extension("env")
     }
 
-    /// Returns the path of the file that records the data directory once the service has data there.
+    /// Returns the path of the file that records where the service's data directory is. The file is written once the service has data in
+    /// that directory.
     pub fn data_dir_record(self) -> PathBuf {
         self.config_file().with_extension("data-dir")
     }

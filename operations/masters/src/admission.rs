@@ -1,4 +1,4 @@
-//! Decides whether a master or a witness may join. Changes nothing, so a join and its dry run share it.
+//! Decides whether a master or a witness may join the cluster. It changes nothing, so both a real join and a dry run use it.
 
 use std::path::Path;
 
@@ -13,9 +13,9 @@ use crate::{kubernetes_version, node_name, settings, witness};
 /// How a joining machine becomes a member of the store.
 pub(crate) enum Admission {
     New,
-    /// An interrupted join has already added its member.
+    /// The machine is already a member, because an earlier, interrupted join added it.
     Resumed,
-    /// It replaces the member with this id, which never had a vote, so that nothing is lost.
+    /// The joining machine replaces the member with this id. That member was never a voter, so nothing is lost.
     Replacing(u64),
 }
 
@@ -34,7 +34,8 @@ pub(crate) async fn check_master(
     node_name::check(store, &master.name, node_key).await
 }
 
-/// Returns the error with which this master's join would fail.
+/// Checks whether the master that the request `master` describes could join the cluster, without adding it. Fails with the error that the
+/// real join would give.
 pub(crate) async fn dry_run_master(
     store: &Store,
     server: &Path,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use raft_store::{Alarm, AlarmKind, Store};
 use tokio::time::sleep;
 
-/// The interval at which alarms are checked. It is also how much history is kept while the quota is used up.
+/// The interval at which the store's alarms are checked. While the storage quota is used up, each check also compacts the history that is
+/// older than this interval.
 const PERIOD: Duration = Duration::from_secs(3);
 const LARGE_OBJECT_BYTES: u64 = 2 << 20;
 
@@ -18,7 +19,8 @@ enum Owner {
     Removed,
 }
 
-/// Returns whether an alarm should be cleared. Each master has its own quota, so it decides about its own alarm as long as it responds.
+/// Returns whether an alarm should be cleared. Each master has its own storage quota, so the decision about its `NoSpace` alarm is left to
+/// that master as long as it responds. The alarms of a removed member are always cleared.
 fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
     match (kind, owner) {
         (_, Owner::Removed) => true,
@@ -27,9 +29,11 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
     }
 }
 
-/// Returns whether the store is far enough below its quota to clear the alarm. A tenth must be free, and room for a large object, or the
-/// next few writes would raise it again. A quota of 0 means no quota. More than a fifth might never become free, because a compaction
-/// merges all files only above four fifths.
+/// Returns whether the store is far enough below its quota for the NOSPACE alarm to be cleared. A quota of 0 means no quota.
+///
+/// At least a tenth of the quota must be free, and enough for a large object, or the next few writes would raise the alarm again. No more
+/// than a fifth is ever required. More might never become free, because a compaction merges all files only while more than four fifths are
+/// used.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes == 0
         || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes

@@ -1,5 +1,5 @@
-//! Scheduled snapshots: each master saves its own member's state, checks it, and keeps the newest few, also in a bucket.
-//! [`continuous`] backup runs beside them.
+//! Scheduled snapshots: each master saves a snapshot of its own store member, verifies it, and keeps the newest few, locally and optionally
+//! in a bucket. The [`continuous`] backup runs in addition to them.
 
 mod bucket;
 pub mod continuous;
@@ -33,8 +33,8 @@ pub use format::{restore, status};
 
 /// The retry delay after a failed snapshot, unless the next snapshot is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
-/// The longest single sleep of the snapshot schedule. It is short because timers follow neither changes of the clock nor a machine that
-/// sleeps.
+/// The longest time that the snapshot scheduler sleeps before it reads the clock again. It is short because timers account neither for
+/// changes of the clock nor for the time that a machine is suspended.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// The interval at which the snapshot directory is checked for on-demand snapshots to report.
 const ON_DEMAND_PERIOD: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ pub struct Report {
     pub last_good: Option<Timestamp>,
     /// Why the last attempt failed.
     pub error: Option<String>,
-    /// When `xebec snapshot save` last wrote into the directory. The schedule does not count it.
+    /// The time at which `xebec snapshot save` last wrote into the directory. Such a snapshot does not affect the backup schedule.
     #[serde(skip)]
     last_on_demand: Option<Timestamp>,
     /// The status of the continuous backup, or `None` if it is turned off.
@@ -59,7 +59,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the report as it is shown to people, in which on-demand snapshots count too.
+    /// Returns a copy of the report for display. Its time of the last good snapshot also considers on-demand snapshots, and it has the
+    /// current status of the continuous backup.
     pub(crate) fn current(&self) -> Self {
         Self {
             last_good: self.last_good.max(self.last_on_demand),

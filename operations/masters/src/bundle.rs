@@ -79,7 +79,7 @@ impl Bundle {
         serde_json::to_vec(self).expect("texts are JSON")
     }
 
-    /// Returns the cluster's trusted CAs in PEM, with the CA that signs first.
+    /// Returns the cluster's trusted CA certificates in PEM. The first one is the CA that currently signs certificates.
     pub fn ca(&self) -> Result<Vec<u8>> {
         let ca = self.0.get(NEEDED[0]).context("no CA")?;
         hex::decode(ca).context("the CA")
@@ -128,7 +128,8 @@ impl Bundle {
         Ok(())
     }
 
-    /// Appends the root keys that `server` lacks, since a snapshot's Secrets may need a key that has since been removed.
+    /// Appends this bundle's root encryption keys to the key file in the directory `server`, if that file lacks them. The Secrets in a
+    /// snapshot may need a key that has since been removed.
     pub fn add_root_keys(&self, server: &Path) -> Result<()> {
         let path = server.join(ENCRYPTION_KEY_FILE);
         let ours = self
@@ -154,8 +155,8 @@ impl Bundle {
         Ok(())
     }
 
-    /// Writes the files that a rotation of CA or keys has replaced below `server`, completely even across a crash. Returns whether anything
-    /// differed.
+    /// Writes the bundle's files that a CA or key rotation has changed to the directory `server`. Either all of them are written or none,
+    /// even across a crash. Returns whether any file differed.
     pub fn write_rotated(&self, server: &Path) -> Result<bool> {
         let wanted = self.rotated()?;
         if read_rotated(server)? == wanted {
@@ -205,8 +206,8 @@ pub fn complete(server: &Path) -> Result<()> {
     fs::remove_file(&begun).with_context(|| format!("cannot remove {}", begun.display()))
 }
 
-/// Fails if a CA of an existing cluster has lost its certificate. The start would replace its key, and the other masters would
-/// no longer trust this one.
+/// Fails if the key of one of the cluster's CAs exists but its certificate is missing. Starting the master would then replace that key, and
+/// the other masters would no longer trust this one.
 pub fn check_authorities(server: &Path) -> Result<()> {
     for name in FILES.iter().filter(|name| name.ends_with("-ca.key")) {
         let key = server.join(name);
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_without_its_certificate_is_not_replaced() {
+    fn a_ca_key_without_its_certificate_is_an_error_instead_of_a_reason_to_create_a_new_ca() {
         for name in ["front-proxy-ca", "etcd/peer-ca", "etcd/server-ca"] {
             let server = tempfile::tempdir().unwrap();
             let file = |end: &str| server.path().join(format!("tls/{name}.{end}"));

@@ -1,5 +1,5 @@
-//! The API under `/xebec/certificates`: GET lists this master's CAs and keys, POST rotates them, for all masters at once, or
-//! issues this master's own certificates again. For administrators: no default role names the path.
+//! The API under `/xebec/certificates`. GET lists this master's CAs and keys. POST either rotates them on all masters at once, or reissues
+//! this master's own certificates. The API is meant for administrators, so no default role names its path.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -16,7 +16,7 @@ use super::stored_keys;
 
 pub const PATH: &str = "/xebec/certificates";
 
-/// The handler for this master's certificates.
+/// The handler of `/xebec/certificates`, which lists and rotates this master's CAs and keys and reissues its certificates.
 pub struct CertificatesApi {
     pub store: Store,
     /// The path of `DATA_DIR/server`.

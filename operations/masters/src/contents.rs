@@ -1,4 +1,5 @@
-//! The objects of a snapshot, read without starting a member. None of the cluster's keys is among them.
+//! Reads the API objects of a snapshot without starting a store member. The cluster's cryptographic keys, which the snapshot also holds,
+//! are not included.
 
 use std::path::Path;
 

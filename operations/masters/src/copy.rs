@@ -1,5 +1,5 @@
-//! Isolates a cluster that was restored as a copy. It has the original's CA, so the original's machines would accept its requests. Before
-//! its API starts, it therefore removes their addresses (ADR 0098).
+//! Isolates a cluster that was restored as a copy of another cluster. The copy has the original's CA, so the original's machines would
+//! accept its requests. The addresses of those machines are therefore removed from the copy's objects before its API starts (ADR 0098).
 
 use std::path::{Path, PathBuf};
 
@@ -11,15 +11,17 @@ use serde_json::Value;
 use crate::heartbeat;
 use crate::json_key::{self, KeyError};
 
-/// The marker file that exists below `DATA_DIR/server` while the cluster is a copy, for commands that do not ask the store.
+/// The name of the marker file that exists in `DATA_DIR/server` while the cluster is a restored copy of another cluster. It is for commands
+/// that do not read the store.
 pub(crate) const FILE: &str = "copy";
 
 /// The message that explains why a cluster that is a copy uploads no snapshots.
 pub const NO_UPLOAD: &str =
     "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
 
-/// The fields that hold addresses of the original cluster, each as the prefix of the keys, the object in each value, and its field. A node
-/// that is pointed to the copy reports its own addresses again.
+/// The fields that hold addresses of the original cluster, which are removed from a restored copy. Each entry has the prefix of the store
+/// keys, the JSON pointer to an object within each value, and the name of the field in that object. A node that is connected to the copy
+/// reports its own addresses again.
 #[rustfmt::skip]
 const ADDRESS_FIELDS: [(&str, &str, &str); 3] = [
     ("/registry/minions/", "/status", "addresses"),
@@ -32,7 +34,8 @@ pub fn is_copy(server: &Path) -> bool {
     server.join(FILE).exists()
 }
 
-/// Returns the isolation of a cluster that is a copy, which is in effect until the copy is promoted.
+/// Returns the `Isolation` that keeps a restored copy of a cluster from calling the original cluster. It is in effect until the copy is
+/// promoted with `xebec cluster promote`.
 pub fn isolation(server: PathBuf) -> Isolation {
     Isolation::when(move || is_copy(&server))
 }
@@ -46,7 +49,8 @@ pub(crate) fn mark(server: &Path, copy: bool) -> Result<(), atomic_file::Error> 
     Ok(())
 }
 
-/// Removes the addresses of the original's nodes, load balancers and masters. Nothing else may write meanwhile.
+/// Removes from the store of a copied cluster the addresses of the original cluster's nodes, load balancers and masters. Nothing else may
+/// write to the store meanwhile.
 pub(crate) async fn detach(store: &Store) -> Result<(), KeyError> {
     for (prefix, parent, field) in ADDRESS_FIELDS {
         edit(store, prefix, |object| {
@@ -78,7 +82,7 @@ pub(crate) async fn detach(store: &Store) -> Result<(), KeyError> {
     Ok(())
 }
 
-/// Rewrites the objects below `prefix` for which `change` returns something.
+/// Calls `change` on each JSON object that is stored under `prefix`, and writes the object back if `change` returns `Some`.
 async fn edit(
     store: &Store,
     prefix: &'static str,

@@ -21,7 +21,7 @@ const VERSION: &str = "version";
 /// How long to wait for a killed process to exit and release the data directory.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Refuses data of k3s, or of a version that is too far ahead of this program's.
+/// Fails if the data directory belongs to k3s, or was last used by a version of Xebec that is too new for this program.
 pub fn check(data_dir: &Path) -> Result<()> {
     ensure!(
         !OF_K3S.iter().any(|name| data_dir.join(name).exists()),
@@ -50,7 +50,8 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
         .with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Creates a part's directory and records this version in it. The data directory counts as in use while the returned file is open.
+/// Creates the subdirectory `part` (`server`, `agent` or `witness`) of the data directory, and records this Xebec version in it. Returns a
+/// file that holds a shared lock: the data directory counts as in use while that file is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let folder = data_dir.join(part);
     atomic_file::private_folder(&folder)?;

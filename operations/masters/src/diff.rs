@@ -31,7 +31,8 @@ pub enum Kind {
 
 pub struct Difference {
     pub kind: Kind,
-    /// The object as the old data stores it, or as the cluster stores it if the old data lacks it.
+    /// The object as it is stored in the old data that a repair has set aside. If the old data lacks the object, this is the object as the
+    /// cluster stores it.
     pub entry: Entry,
 }
 
@@ -43,8 +44,8 @@ pub struct Diff {
 }
 
 impl Diff {
-    /// Compares `old_data` with a `snapshot` of the cluster that the master in `server` belongs to. It writes only to `scratch`, which the
-    /// caller removes.
+    /// Compares the datastore in `old_data` with a `snapshot` of the current cluster. `server` is the directory of a master of that
+    /// cluster. This writes only to `scratch`, which the caller removes.
     pub fn of(server: &Path, old_data: &Path, snapshot: &Path, scratch: &Path) -> Result<Self> {
         let name = old_data.display();
         ensure!(

@@ -120,7 +120,8 @@ fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(Stri
     })
 }
 
-/// Shares the store's reserved disk space while pods of this node terminate. Pods are watched only while the disk is low.
+/// Releases parts of the store's reserved disk space to other programs while the disk is low and pods of this node are terminating. Pods
+/// are watched only while the disk is low.
 async fn share_reserve(store: &Store) {
     loop {
         sleep(PERIOD).await;

@@ -1,4 +1,4 @@
-//! The embedded datastore, behind the trait that the control plane knows.
+//! Implements the API server's `Store` trait on top of the embedded datastore.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3`.
 
@@ -54,7 +54,8 @@ impl EmbeddedStore {
         (1..=*self.applied.borrow()).contains(&at)
     }
 
-    /// Returns how long the transaction may wait for other writes, if it renews a Lease.
+    /// Returns how long the transaction may be delayed so that it can be batched with other writes. Returns `None` unless the transaction
+    /// renews a Lease.
     fn renewal_delay(&self, txn: &Txn) -> Option<Duration> {
         let (key, new) = renewal::written_lease(txn)?;
         let request = store::RangeRequest {

@@ -1,4 +1,5 @@
-//! Encryption with a token's secret: AES-256-GCM with a key that PBKDF2 derives. Pure except for the salt and the nonce.
+//! Encrypts and decrypts data with the secret of a token, using AES-256-GCM with a key that PBKDF2 derives from the secret. It does no I/O,
+//! apart from generating the random salt and nonce.
 
 use std::num::NonZeroU32;
 
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_secret_decrypts() {
+    fn encrypted_data_can_be_decrypted_only_with_the_secret_that_encrypted_it() {
         let encrypted = encrypt("0123456789abcdef", b"keys").expect("encrypted");
         assert_eq!(
             decrypt("0123456789abcdef", &encrypted).expect("opened"),

@@ -58,7 +58,8 @@ enum Response {
 }
 
 impl Fenced {
-    /// Accepts fencing notices for `cluster` from now on. Fails if an earlier notice has already replaced that cluster.
+    /// Starts accepting fencing notices for the cluster with the id `cluster`. Fails if an earlier notice has already said that a restore
+    /// or reset replaced that cluster.
     pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
         self.cluster.get_or_init(|| cluster);
         shown(server, cluster).map_or(Ok(()), |notice| Err(outdated(server, &notice)))
@@ -72,7 +73,8 @@ impl Fenced {
         outdated(server, &notice.expect("`self` holds the sender"))
     }
 
-    /// Handles a signed fencing notice, which may write a file.
+    /// Handles a signed notice that the cluster was reset. If the notice is valid and ends this master's cluster, it is saved to a file in
+    /// the directory `server`, and the master is told to stop.
     fn receive(&self, server: &Path, signed: &[u8]) -> Response {
         let (Some(cluster), Ok(key)) = (self.cluster.get(), Key::read(server)) else {
             return Response::TryAgain;
@@ -95,17 +97,19 @@ fn read(server: &Path) -> Option<Notice> {
     serde_json::from_slice(&std::fs::read(server.join(FILE)).ok()?).ok()
 }
 
-/// Returns the stored fencing notice that replaces `cluster`, if this master has received one.
+/// Returns the stored notice that says that a reset or restore has replaced the cluster with the id `cluster`, if this master has received
+/// one.
 fn shown(server: &Path, cluster: u64) -> Option<Notice> {
     read(server).filter(|notice| notice.ends(cluster))
 }
 
-/// Returns the API URL of the master whose notice stopped this master.
+/// Returns the API URL of the master whose fencing notice stopped this master, or `None` if there is no such notice.
 pub fn successor(server: &Path) -> Option<String> {
     read(server).map(|notice| notice.api)
 }
 
-/// Rejects a reset if a notice has already replaced `cluster`, because a second reset would create a second cluster.
+/// Rejects a reset if this master has a fencing notice that says that `cluster` was already replaced by a restore or reset. A second reset
+/// would create a second cluster.
 pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
     shown(server, cluster).map_or(Ok(()), |notice| {
         Err(LeftOut::SecondReset {

@@ -1,9 +1,9 @@
 //! Master leases: each master keeps a key with its API address under a lease, and all masters watch these keys.
 //!
-//! A new leader resets every lease to its full TTL, so the previous leader's lease would last too long. The new leader therefore probes
-//! each master once, and keeps probing those that did not respond for as long as their key exists.
+//! A new leader resets every lease to its full TTL, so the lease of a previous leader that has failed would last too long. The new leader
+//! therefore probes each master once, and keeps probing those that did not respond for as long as their key exists.
 //!
-//! A master with a low disk keeps no key while the other masters can do without it, so that clients go to them.
+//! A master that is low on disk space keeps no key, as long as the other masters can serve without it, so that clients go to them.
 //!
 //! Upstream: `pkg/controlplane/reconcilers/lease.go`.
 
@@ -63,7 +63,8 @@ fn has_stepped_back(store: &Store) -> bool {
     disk.is_low && !disk.blocks_writes
 }
 
-/// Creates the heartbeat key and renews its lease until the lease is lost or this master steps down, in which case the lease expires.
+/// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master steps down. After a step-down,
+/// the lease is left to expire.
 async fn keep_one(
     store: &Store,
     name: &str,

@@ -22,7 +22,8 @@ use crate::join_token::{JoinToken, Token};
 use crate::kubernetes_version::JOINING_VERSION;
 use crate::settings::LastStart;
 
-/// The file in `DATA_DIR/server` of a master that has joined. It lists the peers that the master's store member asks for its identity.
+/// The name of the file in `DATA_DIR/server` that a master has after joining a cluster. It lists the peers from which the master's store
+/// member learns its own member identity.
 pub const FILE: &str = "joined.json";
 
 /// The request in which a joining master describes itself.
@@ -48,7 +49,8 @@ impl JoinRequest {
     }
 }
 
-/// A join request that is only validated. It is nested, so that a master before 0.5 rejects it as malformed and adds no member.
+/// A join request that is only validated. The request is wrapped in a field, so that a master older than version 0.5 rejects it as
+/// malformed instead of adding a member.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DryRun<T> {
@@ -206,7 +208,7 @@ pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     Ok(())
 }
 
-/// Joins at the master `first`, and writes the cluster's files into `server`.
+/// Joins the cluster through the master at the URL `first`, and writes the cluster's files into the directory `server`.
 pub async fn join(
     options: &Options,
     first: &str,

@@ -18,7 +18,8 @@ const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration:
 /// The first retry delay. Each further delay is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
-/// The longest delay between successful exchanges of a pre-shared token, which back off because each of them creates a Secret.
+/// The maximum backoff between two successful exchanges of a pre-shared token for a join token. Even successful exchanges back off, because
+/// each one creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The read timeout of a join request. It exceeds the minute after which a master ends a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
@@ -95,8 +96,8 @@ fn is_final(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if !matches!(status.code, 401 | 429 | 500..))
 }
 
-/// Sends a join request, and retries while the cluster is unavailable, as during an election or another master's join. The outer error
-/// means that nothing was sent.
+/// Sends a join request to the master at `first`, and retries while the cluster is unavailable, as during an election or another master's
+/// join. The outer `Result` is an error if nothing was sent, and the inner one is the result of the request.
 async fn ask_with<T: DeserializeOwned>(
     role: &Role,
     first: &str,

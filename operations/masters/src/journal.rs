@@ -1,4 +1,5 @@
-//! Decides when the journal of changes must pause, from the free space of this master's store and the versions of the other masters.
+//! Decides when the change journal must pause. The decision depends on the free space of this master's store and on the versions of the
+//! other masters.
 
 use history::{Master, Pause, Space};
 use raft_store::Store;
@@ -9,7 +10,8 @@ use crate::version::Version;
 
 /// The first version that supports the journal. Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
 const SINCE: Version = Version::new(0, 4, 0);
-/// The margin for the bytes that concurrent deletions of a collection may still add after the journal has paused.
+/// The safety margin, in bytes, for journal entries that are still written after the journal has paused. They come from collection
+/// deletions that are already in progress.
 const IN_FLIGHT_BYTES: u64 = 48 << 20;
 
 /// The state of this master that decides whether the journal must pause.
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_for_the_journal_is_rated_scarce_before_it_is_rated_critical() {
+    fn as_free_space_shrinks_the_journal_rates_it_first_scarce_and_then_critical() {
         // All in MiB. The reserve on the disk is 64.
         for (used, quota, free, expected) in [
             (790, 1000, 5000, Space::Enough),

@@ -22,8 +22,8 @@ pub(crate) use rollout::Rollout;
 
 /// The first version of Xebec in which the Kubernetes version and the feature gates are settings.
 pub const SINCE: Version = Version::new(0, 5, 0);
-/// The key among the settings of a join request that holds the joining master's version. Older masters refuse a further field of the
-/// request, but ignore a further setting.
+/// The key, among the settings of a join request, that holds the joining master's version. The version is sent as a setting because older
+/// masters reject an unknown field in the request, but ignore an unknown setting.
 pub(crate) const JOINING_VERSION: &str = "xebec-version";
 
 /// Refuses a joining master that could not serve the cluster, before it becomes a member.

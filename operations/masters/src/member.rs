@@ -17,7 +17,8 @@ use super::{peers, rejoin};
 
 /// The time after which a store that is still opening fails a health check.
 const SLOW_OPEN: Duration = Duration::from_secs(5);
-/// How long a failed start waits for the store to act on damage. The store checks for damage every second.
+/// How long a master whose start has failed on damaged data waits for the store to detect the damage and stop with its own explanation. The
+/// store checks for damage every second.
 const DAMAGE_NOTICED: Duration = Duration::from_secs(3);
 const RECOVERY_ADVICE: &str = "If no majority of the masters has good data, run `xebec cluster reset` on a master that has, or else \
     `xebec cluster restore SNAPSHOT` (docs/disaster-recovery.md)";
@@ -54,7 +55,7 @@ pub(crate) async fn runs(member: &raft_store::Member) -> bool {
     false
 }
 
-/// Raft timers that flags have fixed. Without them, the timers follow the round trip between members.
+/// Fixed values of the Raft timers, set by flags. Without these flags, the timers adapt to the round-trip time between members.
 #[derive(Clone, Copy)]
 pub struct Timers {
     pub heartbeat: Duration,
@@ -92,7 +93,7 @@ pub(crate) async fn open_verifying(
     opened.await.inspect(|_| check.pass())
 }
 
-/// The member's settings from the flags.
+/// The settings of this master's store member, taken from the flags.
 pub struct Member<'a> {
     pub name: &'a str,
     pub advertise_address: IpAddr,

@@ -1,4 +1,4 @@
-//! The metrics that only a master has: its member of the store, leadership, the other masters, snapshots.
+//! The metrics that only a master has. They describe its member of the store, the leadership, the other masters and the snapshots.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -30,7 +30,8 @@ pub async fn find(store: &Store, name: &str) -> Result<Option<Node>, Status> {
     node.transpose().map_err(Status::internal_error)
 }
 
-/// `key` is `None` for a master that runs no node.
+/// Rejects a joining master whose `name` is that of a Node that belongs to another machine. `key` is the master's public node key, or
+/// `None` for a master that runs no node, which always passes.
 pub async fn check(store: &Store, name: &str, key: Option<&str>) -> Result<(), Status> {
     let Some(key) = key else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The peer URLs of the other members, kept beside the store for a start that finds the store lost or unreadable.
+//! Saves the peer URLs of the other members in a file beside the store. They are needed when a master starts and finds its store lost or
+//! unreadable.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -29,7 +29,8 @@ const STRONG_DISTINCT_CHARACTERS: usize = 8;
 pub struct PreSharedToken(pub(crate) String);
 
 impl PreSharedToken {
-    /// A warning if the token is plainly weak. No test can show that one is strong.
+    /// Returns a warning if the token is obviously weak: it is short, or has few distinct characters. `None` does not prove that the token
+    /// is strong.
     pub fn weakness(&self) -> Option<&'static str> {
         let distinct = self.0.chars().collect::<BTreeSet<_>>().len();
         let is_weak =

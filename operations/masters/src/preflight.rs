@@ -11,7 +11,8 @@ use crate::join::{self, Start};
 use crate::join_token::Token;
 use crate::{Options, peers, rejoin, staging};
 
-/// Returns whether a start would find no store. It is false if this user cannot tell, and while a restore or rejoin is under way.
+/// Returns whether a master that started now would find no store in its data directory. Returns false if the current user cannot read
+/// enough to tell, and while a restore or rejoin is under way.
 pub fn lacks_store(options: &Options) -> bool {
     let server = options.data_dir.join("server");
     ["store/store.json", staging::PLAN, rejoin::FILE]

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 /// The usual duration of an election. A longer wait for a quorum is explained to the operator.
 const ELECTION: Duration = Duration::from_secs(3);
-/// The sampling rate of the log while a master waits for a quorum: one in this many explanations is logged.
+/// While a master waits for a quorum, only one in this many of its explanations for the wait is logged.
 const LOG_EVERY: u64 = 20;
 const READ_RETRY: Duration = Duration::from_millis(500);
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reset_is_advised_only_without_a_leader_and_a_majority() {
+    fn reset_is_advised_only_if_there_is_no_leader_and_no_majority_responds() {
         for (hears_leader, responding, voters, expected) in [
             (true, 1, 3, false),
             (false, 2, 3, false),

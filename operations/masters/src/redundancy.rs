@@ -1,4 +1,4 @@
-//! Decides whether the cluster can lose a master now, from one store member's view of all members. Pure except for [`Redundancy::of`].
+//! Decides whether the cluster can lose a master now, from one store member's view of all members. Only [`Redundancy::of`] does I/O.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub const PEER: &str = "peer";
 /// The replication lag that counts as a problem: a request that had to wait for a member this far behind would time out.
 const MAX_LAG: Duration = Duration::from_secs(10);
-/// The round-trip time from which a member counts as distant, because users notice that writes wait for it.
+/// The round-trip time at or above which a member counts as distant. At this latency, users notice that writes wait for the member.
 const DISTANT: Duration = Duration::from_millis(50);
 /// How long a finished repair is still reported if its old data has been deleted.
 const REPAIR_SHOWN: Duration = Duration::from_secs(24 * 3600);
@@ -160,7 +160,7 @@ fn diverged(old_data: &Path) -> Problem {
     )
 }
 
-/// The gravest reason why a majority cannot count on this member.
+/// Returns the most serious problem that keeps this member from reliably contributing to a quorum, if there is one.
 fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
     let round_trip = member.round_trip.unwrap_or_default();
     let unfinished = member

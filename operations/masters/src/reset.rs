@@ -1,7 +1,7 @@
-//! Restore and reset: a stopped master's store becomes a new single-member cluster (docs/adr/0063).
+//! Restore and reset, which both turn a stopped master's store into a new single-member cluster (docs/adr/0063).
 //!
-//! Every variant ends in [`found`], which gives the store a new cluster id, a revision higher than all earlier ones, and the record that
-//! stops the masters that were left out, all with one rename.
+//! Every variant ends by calling [`found`]. That function gives the store a new cluster id, a revision higher than all earlier ones, and a
+//! reset record that stops the masters that are not part of the new cluster. One rename commits all three.
 
 pub(super) mod record;
 
@@ -26,8 +26,8 @@ use record::{Former, Record, next_revision};
 /// The store's directory in `DATA_DIR/server`.
 pub const STORE: &str = "store";
 
-/// Turns the master's own data into a single-member cluster, and returns the path of the copy of the old store. Data that the master itself
-/// would not start with is rejected, unless `accepts_loss` is set.
+/// Resets this master's store to a single-member cluster, and returns the path of a copy of the old store. Fails if the master would refuse
+/// to start with the store's data, unless `accepts_loss` is set.
 pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     staging::finish(server)?;
     let store = server.join(STORE);
@@ -128,7 +128,8 @@ fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
 pub struct Restored {
     /// The directory to which the old data was moved.
     pub aside: Option<PathBuf>,
-    /// The snapshot's members, if the next start compares this master with them to decide whether the cluster is a copy.
+    /// The members that the snapshot lists. They are set only if the next start must compare this master with them, to decide whether the
+    /// restored cluster is a copy of the original.
     pub former_members: Vec<Member>,
 }
 
@@ -147,7 +148,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Checks and unpacks the snapshot. `token` is needed where the machine's own server token is not the snapshot's.
+    /// Checks and unpacks the snapshot. `token` is needed if this machine's server token differs from that of the snapshot's cluster.
     pub fn prepare(
         server: &Path,
         snapshot: &Path,
@@ -234,8 +235,8 @@ impl Restore {
         })
     }
 
-    /// Carries over from the `current` store, which is being replaced, its members, its revision, and its keys and settings if they are
-    /// newer.
+    /// Copies into the restored store what must survive from the `current` store, which it replaces: the list of members and the revision.
+    /// The cluster's cryptographic keys and settings are copied too, unless `current` is older than the snapshot.
     fn succeed(&self, current: &StoppedMember) -> Result<()> {
         fencing::refuse_reset(&self.server, current.cluster_id())?;
         refuse_clone(&current.own())?;
@@ -258,7 +259,8 @@ impl Restore {
     }
 }
 
-/// Returns the options for restoring a single member that is renamed when it starts.
+/// Returns the options for restoring a cluster with a single member into the directory `store`. The member gets a placeholder name, which
+/// is replaced when it starts.
 pub(super) fn only_member(store: &Path) -> RestoreOptions {
     let (name, urls) = (
         "default".to_owned(),

@@ -1,5 +1,6 @@
-//! Storage of the cluster's settings on the masters. A start whose flags change the settings writes them to the store, and every master
-//! watches the store. `cluster.json` is a local copy that is used before there is a quorum, and is the only copy until the first change.
+//! Stores the cluster's settings on the masters. A master that starts with flags that change the settings writes them to the store, and
+//! every master watches the store. `cluster.json` is a local copy that is used before there is a quorum, and is the only copy until the
+//! settings are first changed.
 
 mod api;
 mod error;
@@ -39,10 +40,11 @@ const CHANGES_SINCE: Version = Version::new(0, 3, 0);
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The cluster's settings, kept current.
+/// A receiver that always holds the cluster's current settings.
 pub type Current = watch::Receiver<ClusterSettings>;
 
-/// Returns the settings according to the local file and the flags, before the store is read. Rejects invalid flags.
+/// Returns the cluster settings that this master expects from its local settings file and its flags, before it has read the store. Rejects
+/// invalid flags.
 pub fn expected(options: &Options) -> Result<ClusterSettings> {
     let mut flags = options.settings.clone();
     let Some(saved) = read(&options.data_dir.join("server"))? else {
@@ -93,7 +95,8 @@ pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Applies this start's flags to the cluster's settings, which are `saved` unless the store has some.
+/// Applies the flags of this master's start to the cluster's settings, and returns the resulting record. It starts from the settings in the
+/// store, or from `saved` if the store has none.
 pub async fn decide(
     store: &Store,
     options: &Options,
@@ -168,8 +171,8 @@ pub async fn decide(
     Ok(record)
 }
 
-/// Returns whether a store without a file of settings belongs to an existing cluster. A first start saves the file before it stores the
-/// cluster's keys.
+/// Returns whether the store belongs to an existing cluster, for a master that has no settings file. That is so if the store holds the
+/// cluster's keys, because the first start of a new cluster saves the file before it stores the keys.
 async fn is_of_an_older_master(store: &Store) -> Result<bool> {
     let request = RangeRequest {
         range: KeyRange::single(Bytes::from_static(crate::stored_keys::KEY)),
@@ -178,7 +181,8 @@ async fn is_of_an_older_master(store: &Store) -> Result<bool> {
     Ok(!store.range(request).await?.kvs.is_empty())
 }
 
-/// Refuses to switch a feature gate while a master would ignore that, or one of `masters` could not start afterwards.
+/// Rejects a change of feature gates between `before` and `record` if some master is too old to honor it, or if one of `masters` could not
+/// start with the new gates.
 fn check_gates(
     before: &ClusterSettings,
     record: &Record,
@@ -222,8 +226,9 @@ pub(crate) async fn update(
     }
 }
 
-/// Returns the settings record to store under [`KEY`] after a restore that had no readable store to replace. `stored` is the snapshot's
-/// record. `original` has the peer URLs of the snapshot's members if the new cluster is a copy.
+/// Returns the settings record to store under [`KEY`] when a snapshot is restored on a machine that has no readable store. `stored` is the
+/// record in the snapshot. If the new cluster is a copy of the snapshot's cluster, `original` holds the peer URLs of the snapshot's
+/// members.
 pub(crate) fn restored(
     server: &Path,
     stored: Option<Bytes>,
@@ -273,8 +278,8 @@ pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Byte
     Ok(json.into())
 }
 
-/// Updates the health check of a cluster that is a copy. It fails only if the copy lacks an address at which clients of the original would
-/// look for it.
+/// Updates the health check that reports whether this cluster is a copy of another one. The check fails only if the copy does not serve an
+/// address at which the original cluster's clients connect.
 fn report_copy(record: &Record, check: &Check) {
     let addresses = record
         .original

@@ -23,13 +23,14 @@ const REPLACED: &str = "replaced";
 struct Plan {
     /// The directory to which the old entries are moved, relative to `server`.
     aside: PathBuf,
-    /// The names of the entries that are replaced by new ones.
+    /// The names of the files and directories in `DATA_DIR/server` that are replaced by new ones.
     replace: Vec<String>,
-    /// The entries that are removed without a replacement.
+    /// The names of the directory entries that are removed without being replaced by new ones.
     remove: Vec<String>,
 }
 
-/// A staging directory for new entries. It is deleted if it is dropped before the commit.
+/// A staging directory in which the replacements for entries of `DATA_DIR/server` are created. The directory is deleted if this value is
+/// dropped before the commit.
 pub struct Staging {
     server: PathBuf,
     _lock: File,
@@ -56,7 +57,8 @@ impl Staging {
         })
     }
 
-    /// Returns the directory in which the caller durably creates the new entries.
+    /// Returns the staging directory. The caller creates the new files and directories for `DATA_DIR/server` in it, and must make them
+    /// durable.
     pub fn path(&self) -> PathBuf {
         self.server.join(NEW)
     }
@@ -99,7 +101,8 @@ impl Drop for Staging {
     }
 }
 
-/// Refuses a directory on another disk: a mount point cannot be renamed, and a link would leave the new one on the wrong disk.
+/// Fails if the entry `name` in `server` is a directory on another disk, and so cannot be moved aside. A mount point cannot be renamed, and
+/// renaming a symlink would put the replacement directory on the wrong disk.
 pub fn check_movable(server: &Path, name: &str) -> Result<()> {
     let path = server.join(name);
     let Ok(entry) = fs::metadata(&path) else {
@@ -114,7 +117,8 @@ pub fn check_movable(server: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Carries out a plan that was committed, from wherever it was interrupted.
+/// Moves the staged files into place as the committed plan file lists them, and resumes if an earlier attempt was interrupted. It does
+/// nothing if there is no plan file.
 pub fn finish(server: &Path) -> Result<()> {
     let path = server.join(PLAN);
     let plan: Plan = match fs::read(&path) {
@@ -131,8 +135,8 @@ pub fn finish(server: &Path) -> Result<()> {
     Ok(fs::remove_dir_all(server.join(STAGING))?)
 }
 
-/// Returns the remaining renames of the plan, in order. Once a new entry has left the staging directory, the entry in `server` is the new
-/// one.
+/// Returns the plan's renames that are still to be done, in order, each as a source and a target. A new entry that is no longer in the
+/// staging directory has already been moved into `server`, and so needs no rename.
 fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
     let (new, aside) = (server.join(NEW), server.join(&plan.aside));
     let due = plan.replace.iter().filter(|name| new.join(name).exists());
@@ -152,7 +156,8 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
     sync(&from.with_file_name(""))
 }
 
-/// Copies a directory of `server` aside, for work that changes it in place. Returns where the copy is.
+/// Makes a backup copy of the directory `name` in `server`, before an operation changes that directory in place. Returns the path of the
+/// directory that contains the copy.
 pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     let staging = Staging::begin(server)?;
     let aside = server.join(unused_aside(server));
@@ -162,7 +167,7 @@ pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
-/// Copies the directory of a store, durably.
+/// Recursively copies a store's data directory from `from` to `to`, and syncs the copy to disk.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     private_folder(to)?;
     for entry in fs::read_dir(from)? {

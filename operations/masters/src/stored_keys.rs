@@ -94,7 +94,7 @@ pub async fn replace<E>(
     bail!("too many conflicting updates of the cluster keys; try again")
 }
 
-/// Watches the keys in the store and applies every change, for as long as the store runs.
+/// Watches the masters' cryptographic keys in the store and applies every change to this master. Runs for as long as the store does.
 pub async fn keep_watching(store: Store, server: std::path::PathBuf, pki: Pki) {
     // Files have changed that are not taken over yet.
     let mut due = false;
@@ -207,7 +207,8 @@ pub fn recover(server: &Path, token: &Token) -> Result<()> {
     staging.commit(&[]).map(drop)
 }
 
-/// Reads the bundle from a stopped member's store, and decrypts it with the server token or the pre-shared token.
+/// Reads the encrypted bundle of the cluster's keys from a stopped member's store, and decrypts it. `token` is the server token or the
+/// pre-shared token.
 pub fn bundle_of(member: &StoppedMember, token: &Token) -> Result<Bundle> {
     open_bundle(member.get(KEY)?, &server_token_of(member, token)?)
 }

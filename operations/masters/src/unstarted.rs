@@ -1,6 +1,6 @@
-//! The leader removes a member that was added and never started. While it is listed, it can keep every other master from joining.
+//! Makes the leader remove a member that was added but never started, because such a member can keep all other masters from joining.
 //!
-//! k3s does the same with a learner that makes no progress. `xebec store` does not, because etcd does not.
+//! k3s does the same with a learner that makes no progress. `xebec store` does not remove such members, because etcd does not.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use tokio::time::{Instant, sleep};
 pub const EXPIRY: Duration = Duration::from_secs(300);
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// The time since which each unstarted member has been unresponsive. Every master tracks this, so that an election does not restart the
-/// wait.
+/// For each member that was added but never started, keyed by id, the time since which it has been unresponsive. Every master tracks this,
+/// so that a change of leader does not restart the timeout for removing such a member.
 #[derive(Default)]
 struct Silence(BTreeMap<u64, Instant>);
 
 impl Silence {
-    /// Records the members that are unresponsive `now`, and returns those that have been unresponsive for too long.
+    /// Records that the members in `silent` are unresponsive at the time `now`. Returns the ids of those that have been unresponsive for at
+    /// least `EXPIRY`.
     fn expired(&mut self, silent: &[u64], now: Instant) -> Vec<u64> {
         self.0.retain(|id, _| silent.contains(id));
         let mut expired = silent.to_vec();
@@ -51,8 +52,8 @@ pub async fn keep_removing(store: &Store) {
     }
 }
 
-/// Returns the ids of the unstarted voters that do not respond. A member that responds is still receiving the data, and a learner was added
-/// by an operator.
+/// Returns the ids of the members that were added as voters, have never started and do not respond. Members that respond are left out,
+/// because they are still receiving the data. Learners are left out, because an operator added them.
 async fn silent_members(store: &Store) -> Vec<u64> {
     let (members, health) = (
         store.members(false).await.unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! Versions of Xebec: which upgrades and downgrades are allowed, and which formats each version introduced that its predecessor cannot
-//! handle. Pure.
+//! The rules for Xebec's versions: which upgrades and downgrades are allowed, and which formats each version introduced that its
+//! predecessor cannot handle. It does no I/O.
 
 use features::KubernetesVersion;
 pub use semver::Version;
@@ -24,13 +24,14 @@ pub fn own() -> Version {
     Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it")
 }
 
-/// Returns the first version that supports this version of Kubernetes.
+/// Returns the first Xebec version that supports the Kubernetes version `kubernetes`.
 pub fn first_with(kubernetes: KubernetesVersion) -> Version {
     let (major, minor) = kubernetes.first_xebec();
     Version::new(major, minor, 0)
 }
 
-/// Returns the version in what an API server or a node reports, such as `v1.36.0+xebec.0.4.0`. A kubelet reports none.
+/// Extracts the Xebec version from the version string that an API server or a node reports, such as `v1.36.0+xebec.0.4.0`. Returns `None`
+/// for a string without one, such as a kubelet's.
 pub fn in_git_version(reported: &str) -> Option<Version> {
     reported.split_once("+xebec.")?.1.parse().ok()
 }
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn data_opens_in_every_later_version_and_in_the_previous_minor_version() {
+    fn data_is_accepted_by_later_versions_and_by_at_most_one_minor_version_earlier() {
         for (last, to, opens) in [
             ("0.1.0", "0.3.0", true),
             ("0.1.0", "2.4.0", true),

@@ -19,11 +19,11 @@ use crate::version::{self, FORMATS, Version};
 
 /// The prefix of the version records. Each master's key is this prefix followed by its name.
 pub(crate) const PREFIX: &str = "/xebec/versions/";
-/// The common prefix of the version records and the heartbeat keys.
+/// The store key prefix that the masters' version records and their heartbeat keys have in common.
 const BOTH: &str = "/xebec/";
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
-/// The longest time until the heartbeat of a stopped master expires, even if a new leader has extended its lease.
+/// The maximum time after a master stops until its heartbeat key expires. It allows for a new leader extending the key's lease.
 const HEARTBEAT_EXPIRES_WITHIN: Duration = Duration::from_secs(15);
 
 /// Returns the put request that records this master's version.
@@ -35,7 +35,8 @@ pub fn record(name: &str) -> PutRequest {
     }
 }
 
-/// For each master, the revision of its last heartbeat or version record, and the version that this write implies.
+/// For each master by name, the revision of its latest heartbeat or version record, and the Xebec version that the master runs according to
+/// that write.
 #[derive(Default)]
 struct Recorded(BTreeMap<String, (i64, Version)>);
 
@@ -60,7 +61,7 @@ impl Recorded {
     }
 }
 
-/// The masters' versions, kept current.
+/// A continuously updated view of the Xebec versions that the masters run.
 #[derive(Clone)]
 pub struct Versions {
     store: Store,
@@ -104,7 +105,8 @@ impl Versions {
         self.recorded.borrow().of(name).cloned()
     }
 
-    /// Returns the reason why `key` may not be written yet, if there is one.
+    /// Returns the reason why `key` may not be written yet, which is that not all masters run a version that supports such keys. Returns
+    /// `None` if it may be written.
     pub fn forbids(&self, key: &[u8]) -> Option<String> {
         let format = FORMATS.into_iter().find(|format| (format.has_key)(key))?;
         self.require(&format.since, format.what)
@@ -130,7 +132,8 @@ impl Versions {
     }
 }
 
-/// Returns the version conflict that keeps this master from running beside the master `name` while that master's heartbeat exists.
+/// Returns an error value if the master `name` is alive (its heartbeat key exists) and runs a Xebec version that must not run together with
+/// this master's version. Returns `None` otherwise.
 fn conflict(
     store: &Store,
     name: &str,

@@ -1,7 +1,8 @@
 //! The witness: a voting member of the store that has none of the masters' keys (ADR 0087).
 //!
-//! It calls the API once, to `join`. From then on it communicates only through the store: its `heartbeat` is a key under a lease that holds
-//! its problems and, at times, a request for a new `certificate`, which the masters' `signer` answers in another key.
+//! The witness calls the API only once, to join the cluster (module `join`). From then on it communicates only through the store. Its
+//! heartbeat (module `heartbeat`) is a key attached to a lease. That key holds the witness's problems and, when needed, a request for a new
+//! certificate (module `certificate`). The masters answer the request in another key (module `signer`).
 
 mod certificate;
 mod heartbeat;
@@ -19,7 +20,8 @@ pub use signer::keep_signing;
 
 /// The first version that supports witnesses. Older masters would mistake a witness for a master.
 pub const SINCE: Version = Version::new(0, 3, 0);
-/// The key prefix of a witness's [`Report`]. Like the key of the response to the certificate request in it, each key ends in the member id.
+/// The prefix of the store keys that hold each witness's [`Report`]. Each key ends in the witness's member id, as does the key that holds
+/// the response to the report's certificate request.
 pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
 const CERTIFICATES: &str = "/xebec/witness/certificates/";
 

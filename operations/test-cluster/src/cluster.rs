@@ -65,7 +65,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a test cluster from a state, and returns once the API is served. The process must have the state's features.
+    /// Starts a test cluster with the objects of a `State`, and returns once the API is served. The process's Kubernetes version and
+    /// feature gates must already be those of the state.
     pub async fn start(options: Options, State { header, objects }: State) -> Result<Self> {
         let directory = TempDir::create("/tmp")?;
         // Syncing the certificates would take longer than the rest of the start.
@@ -122,7 +123,7 @@ impl Cluster {
         self.tasks.push(AbortOnDropHandle::new(tokio::spawn(task)));
     }
 
-    /// The administrator's kubeconfig.
+    /// Returns the path of the administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.directory.path.join("kubeconfig")
     }

@@ -21,7 +21,8 @@ const TEMPORARY: &str = "k8s_test_framework_";
 
 /// Completes when the current parent process has ended. It then removes `directory`, if envtest would have done so.
 ///
-/// `PR_SET_PDEATHSIG` is not used because it fires when the parent's thread ends, and Go's threads end while the test continues.
+/// `PR_SET_PDEATHSIG` is not used, because it fires when the parent's thread ends, and the threads of a Go test program may end while the
+/// test continues.
 pub fn parent_ended(directory: Option<&Path>) -> impl Future<Output = ()> {
     let parent = parent_id();
     async move {

@@ -50,8 +50,10 @@ pub struct RealNode {
 }
 
 impl RealNode {
-    /// Creates the node, whose agent waits for [`Self::join`]. Also returns the socket at which the node expects the API. With
-    /// `slirp`, the path of that program, the node reaches the machine's networks.
+    /// Creates the node, whose agent waits until [`Self::join`] is called. Also returns the listener on which the API must be served for
+    /// the node.
+    ///
+    /// If `slirp` gives the path of the slirp program, the node can reach the host machine's networks.
     pub async fn create(
         api_port: u16,
         images: &[PathBuf],

@@ -36,7 +36,8 @@ pub(crate) async fn reconcile<K: Kind, F>(
     }
 }
 
-/// Ends the grace period of a pod that is being deleted, as its agent would. Finalizers still hold it.
+/// Ends the grace period of a pod that is being deleted, as its node's agent would. A pod that has finalizers still remains until they are
+/// removed.
 pub(crate) async fn finish_deletion(client: &Client, pod: &Value) -> Result<(), Status> {
     if pod
         .number(&["metadata", "deletionGracePeriodSeconds"])

@@ -73,7 +73,7 @@ pub(crate) fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
         .unwrap_or(&Value::Null)
 }
 
-/// Sets a condition, unless it has that status already.
+/// Sets the condition of the type `kind` in `status`. A condition that already has the wanted value is left unchanged.
 fn set_condition(status: &mut Value, kind: &str, is_true: bool, reason: Option<&str>, now: &str) {
     let wanted = if is_true { "True" } else { "False" };
     if condition(status, kind)["status"] == wanted {

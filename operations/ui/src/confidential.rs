@@ -24,8 +24,9 @@ pub struct Confidential {
 }
 
 impl Confidential {
-    /// Collects environment variables, commands, arguments and HTTP headers at any depth of `spec`. If `failing_in` gives the namespace of
-    /// a failing workload, it also collects the references to further values.
+    /// Collects potentially confidential values at any depth of `spec`: environment variables, commands, arguments and HTTP headers. If the
+    /// workload is failing, `failing_in` is its namespace, and the references to Secrets and ConfigMaps that hold further values are
+    /// collected too.
     pub fn collect(&mut self, spec: &Value, failing_in: Option<&str>) {
         spec.list(&[])
             .iter()

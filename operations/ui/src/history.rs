@@ -1,11 +1,12 @@
-//! Builds the API request for the journal of changes from the page's query. Pure.
+//! Builds the API request for the journal of changes from the web page's query string. It does no I/O.
 
 use api_machinery::dns_subdomain_errors;
 
 /// The query parameters that are forwarded to the API. No others are, so the page cannot request the values of Secrets.
 const PARAMETERS: [&str; 5] = ["resource", "name", "before", "limit", "diff"];
 
-/// Returns the API path and query for the page's `query`, or `None` if the namespace is invalid.
+/// Translates `query`, the query string from the web page, into the path and query of a request to the history API. Returns `None` if the
+/// namespace is invalid.
 pub fn path(query: &str) -> Option<String> {
     let (mut scope, mut passed) = (String::new(), Vec::new());
     for pair in query.split('&') {

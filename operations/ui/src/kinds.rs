@@ -1,4 +1,4 @@
-//! The kinds that are shown, and how an object of each becomes a row. Pure.
+//! The kinds that the web UI shows, and the conversion of an object of each kind to a table row. It does no I/O.
 
 mod network;
 mod node;
@@ -75,7 +75,7 @@ pub static NETWORK: [Kind; 3] = [
         network::ingress,
     ),
 ];
-/// The NetworkPolicy kind, which only the report shows.
+/// The NetworkPolicy kind. It is shown only in the diagnostic report, and is not among the kinds that the UI watches.
 pub static POLICIES: Kind = kind(
     "NetworkPolicy",
     "networking.k8s.io/v1",

@@ -1,9 +1,11 @@
-//! ui: the cluster at a glance, for `xebec ui`, `xebec report` and `xebec status`.
+//! ui: an overview of the cluster, for `xebec ui`, `xebec report` and `xebec status`.
 //!
-//! Each object becomes a small [`Row`] (`kinds`), from lists or watches with the caller's permissions (`sources`). `view` joins the
-//! rows and finds why a workload does not run. `server` streams them to the page in `operations/ui/page`, which only displays them; `report`
-//! writes them as text. It sends the API nothing but GET. Only the report reads Secrets and ConfigMaps, to redact their values;
-//! the diffs of the journal (`history`) show ConfigMaps too.
+//! `sources` lists or watches objects with the caller's permissions, and `kinds` turns each object into a small [`Row`]. `view` joins the
+//! rows and finds out why a workload does not run. `server` streams the rows to the page in `operations/ui/page`, which only displays them,
+//! and `report` writes them as text.
+//!
+//! This crate sends only GET requests to the API. Only the report reads Secrets and ConfigMaps, in order to redact their values. The diffs
+//! of the change journal (`history`) also show ConfigMaps.
 
 mod access;
 mod confidential;

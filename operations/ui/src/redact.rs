@@ -1,4 +1,4 @@
-//! Removes credentials from text that is meant for strangers. Pure.
+//! Removes credentials from text that will be shared with third parties. It does no I/O.
 
 use std::ops::Range;
 use std::sync::LazyLock;

@@ -31,7 +31,7 @@ pub struct Row {
     pub status: String,
     /// The cause of the status, if the status needs an explanation.
     pub why: String,
-    /// The key of a pod's workload, or of an Event's object.
+    /// The key of the object that this row belongs to: for a pod its workload, and for an Event the object that the Event is about.
     pub owner: String,
     /// The fields that are specific to the row's kind.
     #[serde(flatten)]

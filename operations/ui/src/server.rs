@@ -1,4 +1,5 @@
-//! Serves the page, its rows, the journal of changes, and pods' logs and usage. It is no proxy: the browser reaches nothing else of the API.
+//! Serves the web UI: the page, its table rows, the journal of changes, and pods' logs and usage. It is not a proxy, so the browser cannot
+//! reach any other part of the API.
 
 use std::convert::Infallible;
 use std::io;

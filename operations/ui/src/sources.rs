@@ -29,10 +29,11 @@ const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
 const PAGE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The rows of one cluster, as one user sees it.
+/// The data sources of the UI for one cluster, and the rows that were read from them with one user's permissions.
 pub struct Sources {
     pub(crate) client: watch::Sender<Client>,
-    /// The confidential values found in workloads. Only lists collect them; watches do not.
+    /// The confidential values that were found in the specs of workloads. They are collected only when workloads are listed, and not from
+    /// watch events.
     confidential: Mutex<Confidential>,
     namespace: Option<String>,
     /// The rows, grouped by their source.
@@ -44,7 +45,7 @@ fn is_forbidden(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403)
 }
 
-/// Returns a readable message for a client error, whose own text contains the names of Rust types.
+/// Returns a readable message for a client error. The error's own text is often unsuitable, because it contains the names of Rust types.
 pub fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
@@ -238,7 +239,8 @@ impl Sources {
         rows
     }
 
-    /// Reads what [`Self::failing`] needs, and may be cancelled. Events and claims are read only for the first `explained` rows.
+    /// Loads the objects that [`Self::failing`] needs. The call may be cancelled. The Events and claims that explain a failure are loaded
+    /// only for the namespaces of the first `explained` failing rows.
     pub async fn read_failing(&self, explained: usize) {
         let ([pods, causes @ ..], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
         // Each kind follows those whose absence would make it look broken.

@@ -1,4 +1,5 @@
-//! Joins rows to find causes: follows a failing workload to its pod, and the pod to its node, its claim or its last warning. Pure.
+//! Joins the UI's rows with each other to find the causes of failures. It follows a failing workload to its pod, and the pod to its node,
+//! its claim or its last warning. It does no I/O.
 
 mod network;
 
@@ -8,7 +9,8 @@ use std::sync::Arc;
 use crate::kinds::is_workload;
 use crate::row::{Level, Row, Rows, key};
 
-/// Joins the rows with each other: adds their causes, and to nodes their usage.
+/// Returns the rows with information from related rows added: a row that needs attention gets the cause of its problem, and a Node gets its
+/// resource usage.
 pub fn join(rows: &Rows) -> Rows {
     let (causes, endpoints) = (Causes::new(rows), network::Endpoints::new(rows));
     let joined = |row: &Row| match row.kind {
@@ -51,7 +53,8 @@ struct Causes<'a> {
     events: HashMap<&'a str, &'a Row>,
     /// Why the node stopped a container, by the pod's uid and the container's name.
     stops: HashMap<(&'a str, &'a str), &'static str>,
-    /// The worst pod of each workload. A pod that has failed and was replaced has the lowest priority, because it explains least.
+    /// For each workload, the row of its pod with the most serious problem. A pod that has failed and was replaced is chosen last, because
+    /// it explains the least.
     pods: HashMap<&'a str, &'a Row>,
 }
 

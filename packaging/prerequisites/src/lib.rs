@@ -1,1 +1,1 @@
-//! This crate is empty: its build script does the work. The more crates depend on this one, the earlier Cargo runs the script.
+//! This crate is empty: its build script checks the build prerequisites. Cargo runs that script earlier if more crates depend on this one.

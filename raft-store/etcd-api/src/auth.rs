@@ -1,7 +1,7 @@
 //! etcd's users, roles and tokens.
 //!
-//! `state` holds the rules, purely; `access` applies them to a caller; `service` is the Auth service. The store replicates the rows
-//! and fences requests by their version (ADR 0081).
+//! `state` holds the rules and does no I/O; `access` applies the rules to a caller; `service` is the Auth service. The store replicates the
+//! rows that hold users and roles, and rejects a request that was authorized under an outdated version of them (ADR 0081).
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/auth`.
 

@@ -205,10 +205,12 @@ fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
     Some((huffman, value))
 }
 
-/// Whether a value begins with `http://` or `https://`, or with the `#initially=[` of newer clients.
+/// Returns whether an HTTP/2 header value begins with `http://`, `https://` or `#`. Newer etcd clients send an `:authority` that begins
+/// with `#initially=[`. `huffman` says whether the value is Huffman-coded.
 fn is_url(huffman: bool, value: &[u8]) -> bool {
     const PLAIN: [&[u8]; 3] = [b"http://", b"https://", b"#"];
-    /// The three URL prefixes in HPACK's Huffman code: the bits, left-aligned, and their number.
+    /// The prefixes `http://`, `https://` and `#` in HPACK's Huffman code. Each is given as its left-aligned bits and the number of those
+    /// bits.
     const CODED: [(u64, u32); 3] = [
         (0x9d29_aee3_0c00_0000, 41),
         (0x9d29_ad17_1860_0000, 46),
@@ -226,7 +228,7 @@ fn is_url(huffman: bool, value: &[u8]) -> bool {
         .any(|(bits, count)| first >> (64 - count) == bits >> (64 - count))
 }
 
-/// A connection whose incoming half is rewritten.
+/// A connection wrapper that rewrites the HTTP/2 `:authority` header in the bytes that are read from the connection.
 pub(crate) struct Rewritten<S> {
     inner: S,
     mender: Rewriter,

@@ -30,7 +30,8 @@ fn not_leader() -> Status {
 }
 
 impl Front {
-    /// Executes `write` only if the key `leader` still holds the leadership. Returns whether it did, and the store's revision.
+    /// Executes `write` only if the key `leader` still holds the leadership. Returns whether the write was executed, and the store's
+    /// revision.
     async fn as_leader(
         &self,
         leader: &pb::LeaderKey,

@@ -1,4 +1,4 @@
-//! Decodes the gRPC framing of a unary call's single message from the chunks of its body. Pure.
+//! Decodes the gRPC framing of a unary call's single message from the chunks of its body. It does no I/O.
 
 use bytes::{Bytes, BytesMut};
 use tonic::{Code, Status};

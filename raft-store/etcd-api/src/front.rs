@@ -33,7 +33,7 @@ pub struct Options {
     pub max_watchers_per_stream: usize,
     /// The maximum number of watchers of all clients together. Further watchers are rejected.
     pub max_watchers: usize,
-    /// The election timeout. A stream that requires a leader continues without one for a multiple of this time.
+    /// The election timeout. If the cluster has no leader, a stream that requires one stays open for a multiple of this time.
     pub election_timeout: Duration,
     /// Interval between progress notifications to idle watchers (`--watch-progress-notify-interval`).
     pub watch_progress_notify_interval: Duration,
@@ -120,7 +120,7 @@ impl Front {
         self.header(self.store.revision())
     }
 
-    /// Completes once this front is shut down, and returns the status with which its streams end.
+    /// Returns a future that completes once this gRPC front end is shut down. Its output is the status with which open streams are ended.
     pub(crate) fn stopped(&self) -> impl Future<Output = Status> + Send + 'static + use<> {
         let shutdown = self.shutdown.clone().cancelled_owned();
         async move {

@@ -26,7 +26,7 @@ const TARGETS: &[Target] = &[
     Target::new("transaction, for the store", txns, txn),
 ];
 
-/// All decoders of the API.
+/// Returns the fuzz targets for all decoders of the etcd API.
 pub fn targets() -> Vec<&'static Target> {
     let tables = [TARGETS, requests::PROTOBUF, requests::JSON];
     tables.into_iter().flatten().collect()

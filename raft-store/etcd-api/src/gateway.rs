@@ -48,7 +48,7 @@ macro_rules! responses {
     };
 }
 
-/// The paths under `/v3`.
+/// Returns the router for the JSON gateway's paths under `/v3`.
 pub(crate) fn routes() -> Router<Front> {
     kv_and_leases()
         .merge(cluster_and_maintenance())

@@ -1,4 +1,5 @@
-//! Plain HTTP on the client port: version, health, liveness, readiness, metrics; paths and responses are etcd's.
+//! Serves the plain HTTP endpoints on the client port: version, health, liveness, readiness and metrics. The paths and responses are the
+//! same as etcd's.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp`.
 
@@ -150,7 +151,7 @@ const READYZ: &[&str] = &[
     "non_learner",
 ];
 
-/// Why a check fails, in etcd's words.
+/// The reason why a health check fails. The messages are the same as etcd's.
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error(transparent)]

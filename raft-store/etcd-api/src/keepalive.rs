@@ -34,7 +34,7 @@ impl Keepalive {
     ///
     /// # Errors
     ///
-    /// The client is gone.
+    /// Fails if the client is gone: it has not answered the last ping in time, or the connection is broken.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.asked
             && let Poll::Ready(pong) = self.pings.poll_pong(cx)

@@ -1,7 +1,8 @@
-//! etcd's v3 API in front of the embedded store, so that etcd's clients and tools find what they expect: gRPC, and on the
-//! same port HTTP with the JSON gateway, health and metrics.
+//! etcd's v3 API in front of the embedded store, so that etcd's clients and tools work with it. It serves gRPC and, on the same port, HTTP
+//! with the JSON gateway, health and metrics.
 //!
-//! Every rule of the data model is in `raft-store`; those of users and roles are in `auth`. One file per service.
+//! All rules of the data model are implemented in `raft-store`, and the rules for users and roles in `auth`. Each gRPC service has its own
+//! file.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc`.
 

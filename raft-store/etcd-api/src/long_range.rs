@@ -17,7 +17,8 @@ use crate::unary::too_large;
 
 /// The protobuf field number of `kvs` in `RangeResponse`.
 const KVS: u32 = 2;
-/// The size in bytes up to which a response is read only once.
+/// The size in bytes up to which a range response is read from the store only once. A larger one is read twice: to compute its length, and
+/// again to send it.
 const READ_ONCE_BYTES: usize = 1024 * 1024;
 /// The number of response chunks that are buffered ahead of the client.
 const PIECES_AHEAD: usize = 1;

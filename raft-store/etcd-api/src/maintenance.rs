@@ -1,4 +1,4 @@
-//! The Maintenance service. It supports no downgrade, since there is only one data format.
+//! The Maintenance service. It refuses `Downgrade`: a stopped member is converted to an older data format by `xebec convert-data`.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 

@@ -50,7 +50,7 @@ async fn snapshot_interrupted_by_a_shutdown_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_lacks_bytes_ends_with_an_error() {
+async fn a_truncated_snapshot_stream_ends_with_an_error() {
     let parts = || {
         let part = |bytes: usize| {
             Ok(pb::SnapshotResponse {

@@ -1,4 +1,5 @@
-//! The table of all methods: how each is called on the wire, for dispatch, metrics and exact errors.
+//! The table of all gRPC methods of the etcd API, with the service, name and call type of each. It is used for dispatch, for metrics and
+//! for precise error messages.
 
 /// Whether a method's requests and responses are unary or streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ pub(crate) fn is_for_learners(method: usize) -> bool {
     matches!(METHODS[method].name, "Range" | "Status" | "Snapshot")
 }
 
-/// Why a path names no method, in the words of gRPC for Go.
+/// The reason why a request path matches no gRPC method. The messages are the same as in grpc-go.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum UnknownMethod<'a> {
     #[error("malformed method name: {0:?}")]
@@ -68,10 +69,11 @@ pub(crate) enum UnknownMethod<'a> {
     Method { service: &'a str, name: &'a str },
 }
 
-/// Finds a method by the path of its requests.
+/// Returns the index in `METHODS` of the gRPC method with this request path.
 ///
 /// # Errors
-/// The path names no method.
+///
+/// Fails if the path names no known method.
 pub(crate) fn find(path: &str) -> Result<usize, UnknownMethod<'_>> {
     let (service, name) = path
         .strip_prefix('/')
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_resolve_to_methods_or_to_grpc_go_error_messages() {
+    fn path_resolves_to_its_grpc_method_or_fails_with_the_error_message_of_grpc_go() {
         let name = |path| find(path).map(|at| METHODS[at].name);
         assert_eq!(name("/etcdserverpb.KV/Range"), Ok("Range"));
         assert_eq!(name("/grpc.health.v1.Health/Watch"), Ok("Watch"));

@@ -79,7 +79,7 @@ impl Metrics {
         metrics
     }
 
-    /// Counts leader changes until the store or this front is gone.
+    /// Starts a task that counts leader changes until the store or these metrics are dropped.
     fn count_leaders(&self, store: &Store) {
         let mut leadership = store.leadership();
         let counters = Arc::downgrade(&self.0);
@@ -184,7 +184,8 @@ impl Metrics {
         self.0.started.iter().map(get).enumerate()
     }
 
-    /// Returns the number of finished calls for each combination of method and status code that has occurred.
+    /// Returns the method index, the gRPC status code and the number of finished calls, for each combination of method and status code that
+    /// has occurred.
     pub fn calls_handled(&self) -> impl Iterator<Item = (usize, usize, u64)> {
         self.0
             .handled

@@ -1,4 +1,4 @@
-//! `/metrics` in Prometheus' text format: etcd's names where the meaning is the same.
+//! Renders `/metrics` in Prometheus' text format. A metric has the same name as in etcd if it has the same meaning.
 
 use component_metrics::{Kind, Page};
 use prometheus_client::registry::Registry;

@@ -13,11 +13,11 @@ pub(crate) struct Ticket {
     pub key: Vec<u8>,
     /// The create revision of the waiter's key. Earlier waiters have smaller revisions.
     pub revision: i64,
-    /// The store's revision when the ticket was created or found.
+    /// The store's revision when the waiter's key was created, or was found to exist already.
     pub header_revision: i64,
     /// The waiter's key and value, if the key already existed.
     pub found: Option<KeyValue>,
-    /// Whether no other waiter was ahead at `header_revision`.
+    /// Whether this waiter was at the front of the queue at the revision `header_revision`.
     pub is_first: bool,
 }
 
@@ -50,7 +50,8 @@ impl Front {
         Ok(granted.id)
     }
 
-    /// Creates a ticket for this lease, or finds the one it has.
+    /// Adds a waiter to the queue of a lock or election, by creating a key under `prefix` that is attached to `lease`. Returns the waiter's
+    /// position in the queue. If the lease already has a key there, that key is used.
     pub(crate) async fn enqueue(
         &self,
         prefix: &[u8],
@@ -95,7 +96,8 @@ impl Front {
         })
     }
 
-    /// Returns the key of the last waiter that was created before `revision`, and the revision of the read.
+    /// Returns the key of the last waiter under `prefix` that was created before `revision`, which is the waiter just ahead in the queue of
+    /// a lock or election. Also returns the store's revision at the time of the read.
     async fn before(
         &self,
         prefix: &[u8],
@@ -113,7 +115,8 @@ impl Front {
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
-    /// Waits until the keys of all waiters that were created before `revision` are deleted.
+    /// Waits until the caller is first in the queue under `prefix`, which is when all waiter keys created before `revision` have been
+    /// deleted.
     pub(crate) async fn wait_first(&self, prefix: &[u8], revision: i64) -> Result<(), Status> {
         loop {
             let (Some(previous), seen) = self.before(prefix, revision).await? else {

@@ -25,7 +25,7 @@ use crate::until::until;
 
 /// The number of keys that are listed at once, without their values.
 const KEYS_PER_PAGE: i64 = if cfg!(test) { 100 } else { 50_000 };
-/// The number of keys in a chunk whose size is not known before it is read.
+/// The number of keys that are read for one chunk of the stream if the chunk's size in bytes is not known in advance.
 const KEYS_PER_CHUNK: usize = 16;
 
 static RUNNING: Semaphore = Semaphore::const_new(MAX_RANGE_STREAMS);
@@ -33,11 +33,13 @@ static RUNNING: Semaphore = Semaphore::const_new(MAX_RANGE_STREAMS);
 pub(crate) type Chunks =
     Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-/// Starts to read a range. The stream ends with the last chunk or with an error, so no client mistakes a part of the range for the whole.
+/// Starts to read a range as a stream of chunks. The stream ends with the last chunk or with an error, so no client mistakes a part of the
+/// range for the whole.
 ///
 /// # Errors
 ///
-/// The request needs the whole range at once, or the caller may not read the range.
+/// Fails if the request needs the whole range at once, as with a custom sort order or a revision filter, or if the caller may not read the
+/// range.
 pub(crate) async fn start(front: &Front, request: RangeRequest) -> Result<Chunks, Status> {
     check(&request)?;
     front.authorize(|access| access.read(&request)).await?;
@@ -125,8 +127,9 @@ impl Reader {
         }
     }
 
-    /// Reads, page by page, a range that has a limit or a past revision. A read with a limit counts all keys after it, so only the few
-    /// reads that list the keys use a limit. As in etcd, the stream fails if its revision is compacted meanwhile.
+    /// Reads, page by page, a range that has a limit or a past revision. A read with a limit is slow, because it also counts all keys
+    /// beyond the limit. So only the few reads that list a page of keys have a limit, and the values are read without one. As in etcd, the
+    /// stream fails if its revision is compacted meanwhile.
     async fn read_pages(&self, request: RangeRequest) -> Result<pb::RangeResponse, Status> {
         let mut left = Some(request.limit).filter(|n| *n > 0).unwrap_or(i64::MAX);
         let mut listing = RangeRequest {

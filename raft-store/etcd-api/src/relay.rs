@@ -1,4 +1,5 @@
-//! Serves all calls except the few hot ones: relays HTTP/2 streams to and from the services, with ordinary routing.
+//! Serves all calls except the few performance-critical ones. It relays their HTTP/2 streams to and from the gRPC services, through
+//! ordinary routing.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -15,7 +16,7 @@ use tonic::codegen::StdError;
 use crate::dispatch::Dispatch;
 use crate::send::send_all;
 
-/// A request's body as services read it.
+/// An adapter that presents the HTTP/2 stream of a request as the body that the gRPC services read.
 struct Incoming(RecvStream);
 
 impl Body for Incoming {
@@ -44,7 +45,8 @@ impl Body for Incoming {
     }
 }
 
-/// Lets the services handle one call. A client that disconnects cancels it.
+/// Passes one call to the gRPC services and HTTP handlers, and sends their response to the client. The call is cancelled if the client
+/// disconnects.
 pub(crate) async fn relay(
     dispatch: Dispatch,
     request: Request<RecvStream>,

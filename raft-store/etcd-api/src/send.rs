@@ -1,4 +1,5 @@
-//! Sending under flow control: data beyond the client's window stays here, and is not copied into HTTP/2's buffers.
+//! Sends response data under HTTP/2 flow control. Data that exceeds the client's window is held back, and is not copied into the HTTP/2
+//! library's buffers.
 
 use std::future::poll_fn;
 

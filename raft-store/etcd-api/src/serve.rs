@@ -1,6 +1,6 @@
-//! Serves gRPC and HTTP on one port, with or without TLS, until the front is shut down.
+//! Serves gRPC and HTTP on one port, with or without TLS, until the etcd API front end is shut down.
 //!
-//! Slow work runs on the caller's runtime, because the thread that serves a connection may be the store's own.
+//! Slow work runs on the caller's runtime, because a connection may be served on the store's own thread.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
@@ -53,7 +53,7 @@ pub struct ServeError(#[source] io::Error);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Endpoints {
     Everything,
-    /// `--listen-metrics-urls`: metrics and health only.
+    /// Only the metrics and health endpoints, as served on `--listen-metrics-urls`.
     Metrics,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Hands a call to the services in a task of its own, which runs for as long as the client waits for the response.
+    /// Passes a call to the gRPC services in a separate task, which runs for as long as the client waits for the response.
     pub fn hand_on(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
         // What they send is made while they are written to, and nothing long at once.
         let here = matches!(
@@ -171,7 +171,7 @@ impl Front {
     }
 }
 
-/// Accepts the next connection, and returns it once a file descriptor can be spared for it.
+/// Accepts the next connection. It returns the connection only when enough file descriptors remain for the store's own files.
 async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (stream, _) = listener.accept().await?;
     Ok(raft_store::wait_for_descriptor(stream.into_std()?).await)

@@ -1,4 +1,5 @@
-//! The Watch service on the wire: each event is encoded once, and its bytes are put into the responses to all its watchers.
+//! The wire encoding of the Watch service's responses. Each event is encoded once, and the same bytes are put into the responses to all its
+//! watchers.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -33,7 +34,7 @@ pub(crate) struct WatchReply {
     /// All fields of the response except the events.
     pub head: pb::WatchResponse,
     pub events: Vec<Arc<store::Event>>,
-    /// Whether the watcher asked for the previous state.
+    /// Whether the watcher asked for the previous key-value pair in each event.
     pub prev_kv: bool,
 }
 
@@ -116,7 +117,8 @@ fn encoded(event: &store::Event) -> &Bytes {
     event.encoded.get_or_init(encode)
 }
 
-/// The Watch service with a codec of its own; generated code would encode each response whole.
+/// The gRPC Watch service with a custom codec, which reuses each event's encoding for all its watchers. Generated code would encode each
+/// response from scratch.
 #[derive(Clone)]
 pub(crate) struct WatchServer {
     front: Front,
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn spliced_response_bytes_match_the_protobuf_message() {
+    fn watch_response_assembled_from_encoded_parts_equals_the_protobuf_encoding() {
         for prev_kv in [false, true] {
             check(store::EventKind::Put, prev_kv);
             check(store::EventKind::Delete, prev_kv);

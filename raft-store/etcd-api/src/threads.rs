@@ -16,10 +16,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::serve::{Endpoints, Service, serve_one};
 
-/// The number of cores up to which clients are served on the store's thread. The other core is left to the clients themselves, or to the
-/// disk.
+/// The number of CPU cores up to which clients are served on the store's own thread, and not on dedicated threads. With two cores, that
+/// leaves the second one to the clients themselves or to disk I/O.
 const CORES_SHARED: usize = 2;
-/// The maximum number of threads for clients, however many cores there are. With this many, Raft's own thread is already busy.
+/// The maximum number of threads that serve clients, however many cores there are. This many threads already saturate Raft's single thread.
 const MAX_THREADS: usize = 8;
 /// The maximum number of accepted connections that are queued for a thread.
 const QUEUED_CONNECTIONS: usize = 64;

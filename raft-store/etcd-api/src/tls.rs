@@ -18,7 +18,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tls_verify::{RequireClientCert, TrustedCas};
 
-/// The files that etcd's flags name.
+/// The TLS files and client authentication setting that etcd's flags configure.
 #[derive(Clone, Debug, Default)]
 pub struct TlsFiles {
     pub cert_file: PathBuf,

@@ -40,7 +40,7 @@ pub(crate) enum Kind {
     Txn,
 }
 
-/// A call that the fast path handles, and its index in the table of methods.
+/// A unary KV method that is handled directly from HTTP/2 frames (the fast path), with its index in the table of gRPC methods.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     kind: Kind,
@@ -48,7 +48,8 @@ pub(crate) struct Method {
 }
 
 impl Method {
-    /// Returns the method of a request, if the fast path handles it and the request has the ordinary form.
+    /// Returns the method of a request if the fast path can handle it: an uncompressed gRPC call of `Range`, `Put`, `DeleteRange` or `Txn`,
+    /// on a listener that offers all endpoints.
     pub fn of<B>(request: &Request<B>, offer: Endpoints) -> Option<Self> {
         let path = request.uri().path();
         let kind = match path.strip_prefix("/etcdserverpb.KV/")? {
@@ -100,8 +101,8 @@ impl From<Body> for Reply {
     }
 }
 
-/// Reads a unary request, executes it, and sends the response. It is not an error if the client has disconnected. `unread` limits the
-/// connection's unread responses to reads.
+/// Reads a unary request, executes it, and sends the response. It is not an error if the client has disconnected. `unread` limits how many
+/// responses to range requests may be waiting on this connection for the client to read them.
 pub(crate) async fn respond(
     service: Arc<Service>,
     unread: Arc<Semaphore>,
@@ -343,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_kv_calls_take_the_fast_path() {
+    fn only_uncompressed_grpc_calls_of_basic_kv_methods_take_the_fast_path() {
         let check = |path: &str, content: &str, encoding: Option<&str>, expect| {
             let mut request = Request::post(path).header("content-type", content);
             if let Some(encoding) = encoding {

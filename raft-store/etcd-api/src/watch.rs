@@ -24,7 +24,7 @@ use crate::watcher::{Progress, Query, Target, start, watched_range};
 const RESPONSE_QUEUE: usize = 16;
 /// The id that stands for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
-/// The id of a watcher that was never created.
+/// The `watch_id` in a response that refers to no existing watcher.
 pub(crate) const NO_WATCHER: i64 = -1;
 
 /// The sender of a watch stream's queue of responses.
@@ -59,7 +59,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Pauses the watcher's delivery and asks for its progress. Returns `None` if the watcher has ended.
+    /// Pauses the watcher's delivery of events, and returns its progress. Returns `Some(None)` if the watcher has not caught up yet, and
+    /// `None` if it has ended.
     async fn hold(&self) -> Option<Option<Progress>> {
         let (sender, reply) = oneshot::channel();
         self.queries.send(Query::Hold(sender)).await.ok()?;

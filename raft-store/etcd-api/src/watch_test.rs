@@ -1,4 +1,4 @@
-//! Limits and timers of watch streams, with options that make them cheap to reach.
+//! Tests the limits and timers of watch streams. The options are set so that the tests reach them quickly.
 
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ pub(crate) struct Progress {
 pub(crate) enum Query {
     /// Pauses delivery, and requests the watcher's progress, which is `None` while the watcher has not caught up.
     Hold(oneshot::Sender<Option<Progress>>),
-    /// Resumes delivery.
+    /// Makes the watcher resume delivering events after a `Hold` has paused it.
     Resume,
 }
 
@@ -63,11 +63,11 @@ pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange
 }
 
 impl Target {
-    /// Starts a watch in the store for a create request.
+    /// Starts a watch in the store for a `WatchCreateRequest`.
     ///
     /// # Errors
     ///
-    /// The range is empty. (A start revision that has been compacted is reported later, as etcd does.)
+    /// Fails if the key range is empty. A start revision that has been compacted is not an error here: it is reported later, as in etcd.
     pub(crate) fn new(
         front: &Front,
         request: pb::WatchCreateRequest,

@@ -94,7 +94,7 @@ impl Database {
         Ok(self.below(self.page(self.root)?))
     }
 
-    /// The rows of the bucket with this header. A small bucket has its page inline.
+    /// Returns the rows of the bbolt bucket with this `header`. The page of a small bucket is stored inline, after its header.
     pub fn rows(&self, header: &Bytes) -> Result<Rows<'_>, Error> {
         match number(header, 0, 8).filter(|_| header.len() >= HEADER) {
             None => Err(Error::Damaged("a bucket")),

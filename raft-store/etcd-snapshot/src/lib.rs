@@ -211,7 +211,7 @@ impl Snapshot {
 pub struct Latest {
     snapshot: Snapshot,
     pub revision: i64,
-    /// The positions of the latest versions in the sequence of changes.
+    /// The position of each key's latest version in the sequence of changes.
     positions: HashSet<usize>,
 }
 

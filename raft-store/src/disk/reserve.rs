@@ -1,5 +1,6 @@
-//! The disk reserve: bytes and inodes that the store holds while the disk has them, and releases when it is full. It consists of a ballast
-//! file and a directory of empty files. That directory is inside the log's directory, because version 0.2 rejects unknown names beside it.
+//! The disk reserve: bytes and inodes that the store occupies while the disk has room, and releases when the disk is full. It consists of a
+//! ballast file and a directory of empty files. That directory is inside the log's directory, because version 0.2 rejects unknown entries
+//! next to the log's directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -67,12 +68,12 @@ impl Reserve {
         }
     }
 
-    /// Returns the reserve of the member in `data_dir`, if there is one.
+    /// Returns the reserved disk space of the member whose data directory is `data_dir`, if there is such a member.
     pub fn find(data_dir: &Path) -> Option<Self> {
         Some(Self::new(data_dir, &DataDir::log_in(data_dir)?))
     }
 
-    /// Refills the reserve, but by no more than `spare`.
+    /// Refills the reserved disk space, adding at most the bytes and inodes in `spare`.
     pub fn fill(&self, spare: Amount) {
         if threads::simulated() {
             return;
@@ -83,8 +84,8 @@ impl Reserve {
         }
     }
 
-    /// Releases space for a write that found the disk full, but never goes below `kept`. If `needed` already seems to be free, the write is
-    /// larger than that, so `needed` more bytes are released.
+    /// Releases reserved space for a write that found the disk full, so that `needed` is free. The reserve never shrinks below `kept`. If
+    /// `needed` already seems to be free, the write must be larger than that, so another `needed` bytes are released.
     pub fn release(&self, needed: Amount, kept: Amount) {
         let free = Amount::free(&self.data_dir).unwrap_or(Amount::NONE);
         match needed.minus(free) {
@@ -93,7 +94,7 @@ impl Reserve {
         }
     }
 
-    /// Releases enough for the disk to have `needed` free, but never goes below `kept`.
+    /// Releases enough of the reserve for the disk to have `needed` free, but never shrinks the reserve below `kept`.
     pub fn release_if_needed(&self, needed: Amount, kept: Amount) {
         if let Ok(free) = Amount::free(&self.data_dir) {
             self.shrink(needed.minus(free), kept);
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_fills_from_spare_space_and_releases_down_to_the_kept_amount() {
+    fn disk_reserve_grows_into_free_space_and_never_shrinks_below_the_amount_to_keep() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = Reserve::new(dir.path(), &dir.path().join("log"));
         let held = || Amount::new(reserve.bytes(), reserve.inodes());

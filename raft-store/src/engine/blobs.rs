@@ -1,7 +1,7 @@
-//! Large values are stored in blob files, which a merge of tables does not rewrite (ADR 0125).
+//! Stores large values in RocksDB blob files, which a compaction of the table files does not rewrite (ADR 0125).
 //!
-//! RocksDB deletes a blob file with its last live value. Its garbage collection would copy the oldest files at every merge,
-//! whether they hold garbage or not, so it is turned on only for one merge at a time.
+//! RocksDB deletes a blob file when its last live value is gone. Its blob garbage collection would copy the oldest blob files at every
+//! compaction, whether they hold garbage or not, so it is turned on only for one compaction at a time.
 
 use rocksdb::{BottommostLevelCompaction, DBCompressionType, Options};
 

@@ -44,13 +44,14 @@ fn holds_rows(file: &Path) -> bool {
         .is_some_and(|extension| extension == "sst" || extension == "blob")
 }
 
-/// Whether anything was ever flushed into `path`.
+/// Returns whether RocksDB has ever flushed rows to the database directory `path`.
 pub(super) fn has_rows(path: &Path) -> Result<bool, EngineError> {
     let files = list(path).map_err(EngineError::from)?;
     Ok(files.iter().any(|file| holds_rows(file)))
 }
 
-/// Makes a durable copy of a closed database in the absent directory `to`, by links where the file system has them.
+/// Makes a durable copy of the closed database `from` in the directory `to`, which must not exist yet. Table and blob files are hard-linked
+/// instead of copied if the file system supports that.
 pub fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for file in list(from)?.into_iter().filter(|file| file.is_file()) {

@@ -1,4 +1,4 @@
-//! The engine on a small file system in memory. Needs root.
+//! Tests the storage engine on a small in-memory file system that runs full. Needs root.
 
 use std::time::{Duration, Instant};
 

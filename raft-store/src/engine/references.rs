@@ -8,10 +8,12 @@ use crate::mvcc::engine::{EngineError, Family, Step, WriteSet};
 use crate::mvcc::reference::{self, Reference};
 use crate::{fault, limits, threads};
 
-/// The size of the smallest row that becomes a reference in a simulation, whose values are small.
+/// The minimum size of a row that is stored as a reference to another row's value, in simulation tests. It is low because the values in a
+/// simulation are small.
 const SIMULATED_BYTES: u64 = 200;
 
-/// Returns the reference to store in place of a row of `writes`, if the row is large enough for a blob file.
+/// Returns a reference that is stored instead of `row`, which is a row of `writes`. Returns `None` unless the row is large enough to go
+/// into a RocksDB blob file.
 pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
     let large = if threads::simulated() {
         SIMULATED_BYTES
@@ -25,7 +27,8 @@ pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Opti
 }
 
 impl Engine {
-    /// Returns the whole row if the stored `current` row is a reference. `options` must name the view that it was read from.
+    /// Resolves `stored`, a row of the column family `current` that may only refer to its value, and returns the row with the value filled
+    /// in. Returns `None` if `stored` is not such a reference. `options` must select the database view from which `stored` was read.
     pub(super) fn resolve(
         &self,
         options: &ReadOptions,
@@ -43,7 +46,8 @@ impl Engine {
             .map_err(|error| self.note(EngineError::damaged(Family::Current)(error)))
     }
 
-    /// Durably replaces all references with whole rows, in a database that is not in use.
+    /// Durably rewrites each row of the column family `current` that only refers to a value stored elsewhere, so that it holds the value
+    /// itself. The database must not be in use.
     pub fn expand_references(&self) -> Result<(), EngineError> {
         let (mut bulk, options) = (Bulk::new(self), ReadOptions::default());
         let mut expand = |key: &[u8], stored: &[u8]| {
@@ -132,7 +136,7 @@ mod tests {
         })
     }
 
-    /// Returns the writes of the commands, applied to what `view` holds.
+    /// Applies `commands` on top of the state in `view`, and returns the resulting writes.
     fn apply(view: &dyn Read, commands: &[Command]) -> WriteSet {
         let (mut mvcc, mut writes) = (Mvcc::load(view).unwrap(), WriteSet::default());
         for command in commands.iter().cloned() {
@@ -164,7 +168,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(8))]
         #[test]
-        fn state_with_references_reads_like_one_with_whole_rows(batches in vec(vec(command(), 1..4), 1..25)) {
+        fn storing_large_values_as_references_does_not_change_what_reads_return(batches in vec(vec(command(), 1..4), 1..25)) {
             let dir = tempfile::tempdir().unwrap();
             let engine = Arc::new(Engine::open(dir.path(), 1 << 20).unwrap());
             let mut oracle = MemoryEngine::default();

@@ -1,4 +1,5 @@
-//! Measures the cost of decoders during fuzzing: the processor time of each input, and the memory of each turn with a target.
+//! Measures the cost of decoders during fuzzing: the processor time of each input, and the peak memory of each batch of inputs for a fuzz
+//! target.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// Measures one input; `what` names it if it takes too long.
+    /// Runs `work` for one fuzzing input and records its CPU time. Panics if it takes too long, with the description of the input that
+    /// `what` returns.
     pub fn time(&mut self, what: &dyn Fn() -> String, work: impl FnOnce()) {
         let started = processor_time();
         work();

@@ -1,4 +1,5 @@
-//! The payload of a compressed record: the length of the plain payload, and one LZ4 block (ADR 0151). Pure.
+//! Encodes and decodes the payload of a compressed log record, which is the length of the uncompressed payload followed by one LZ4 block
+//! (ADR 0151). It does no I/O.
 
 use bytes::Bytes;
 use lz4_flex::block;
@@ -8,7 +9,7 @@ use crate::codec::{DecodeError, put_u64, read_u64};
 /// The greatest factor by which LZ4 can shrink its input.
 const HIGHEST_RATIO: u64 = 255;
 
-/// Appends the compressed form of `plain` if that saves at least an eighth, and returns whether it does.
+/// Appends the compressed form of `plain` to `out` if it is at least an eighth smaller than `plain`. Returns whether it was appended.
 pub fn compress(plain: &[u8], out: &mut Vec<u8>) -> bool {
     let start = out.len();
     put_u64(out, plain.len() as u64);
@@ -20,7 +21,7 @@ pub fn compress(plain: &[u8], out: &mut Vec<u8>) -> bool {
     end.is_some()
 }
 
-/// Returns the length of the plain payload, and the block.
+/// Splits a compressed record into the length of its uncompressed payload and the compressed block.
 pub fn split(mut compressed: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
     let len = read_u64(&mut compressed)?;
     if len > HIGHEST_RATIO * compressed.len() as u64 {
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn payload_with_the_highest_ratio_round_trips() {
+    fn maximally_compressible_payload_round_trips() {
         let (plain, mut out) = (vec![0; 16 << 20], Vec::new());
         assert!(compress(&plain, &mut out));
         assert!(decompress(&out).unwrap() == plain);

@@ -39,7 +39,8 @@ pub struct Queue {
     bytes: Vec<u8>,
     records: Vec<Queued>,
     waiters: Vec<Waiter>,
-    /// Whether a waiter needs the records written now. Otherwise they are written with the next record that has a waiter.
+    /// Whether a caller is waiting for the queued records, so that they must be written now. Otherwise they are written together with the
+    /// next record that a caller waits for.
     due: bool,
     stopping: bool,
 }
@@ -107,7 +108,7 @@ pub struct Shared {
     member: u64,
     /// The newest vote on the disk.
     written_vote: watch::Sender<Option<Vote>>,
-    /// The recent duration of a sync in microseconds, or the duration of the last sync if that was longer.
+    /// The moving average of the duration of a sync, or the duration of the last sync if that was longer, in microseconds.
     sync_micros: AtomicU64,
     /// Notified when enough segments have piled up that the state should be flushed and the log purged.
     checkpoint_due: Arc<tokio::sync::Notify>,
@@ -143,12 +144,14 @@ impl Shared {
         }
     }
 
-    /// Queues records, and a waiter for all of them. Records without a waiter are written together with the next records that have one.
+    /// Queues records for writing, with an optional waiter that is notified for all of them together. Records without a waiter are not
+    /// written at once, but together with the next records that have one.
     pub fn enqueue(&self, records: impl Iterator<Item = Record>, waiter: Option<Waiter>) {
         self.queue(records, waiter, false);
     }
 
-    /// Queues records like [`Self::enqueue`], for a caller that then calls [`Self::flush_here`] or [`Self::wake`].
+    /// Queues records like [`Self::enqueue`], but leaves it to the caller to start the flush, by calling [`Self::flush_here`] or
+    /// [`Self::wake`].
     pub fn enqueue_here(&self, records: impl Iterator<Item = Record>, waiter: Waiter) {
         self.queue(records, Some(waiter), true);
     }
@@ -243,7 +246,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// Lets the flusher finish what is queued and end.
+    /// Tells the flusher to write the records that are queued and then exit.
     pub fn stop(&self) {
         if threads::simulated() {
             return self.stop_simulated();
@@ -279,10 +282,10 @@ pub struct Flusher {
     pub next_number: u64,
     /// The segments on disk, in ascending order. They stay open, so that a segment that is deleted externally can be written back.
     pub segments: Vec<Segment>,
-    /// The number of the segment that the head marker last recorded as the newest.
+    /// The segment number that was last written to the head marker, the file whose name records the newest segment.
     pub head: Option<u64>,
-    /// The number of a segment that was truncated externally while it was being written. Its length no longer shows that once it has been
-    /// written to the end.
+    /// The number of a log segment that another program truncated while it was being written. It is remembered because the file's length no
+    /// longer reveals the truncation once the segment has been written to its end.
     pub cut_short: Option<u64>,
     /// The records that are being written. The allocation is reused.
     pub batch: Queue,
@@ -290,8 +293,8 @@ pub struct Flusher {
     pub buffer: Vec<u8>,
     /// The bytes that have been passed to compression since the log's size was last checked.
     pub unchecked_bytes: u64,
-    /// The newest commit position that has been written. A queued one does not count, because it may be torn together with the entries that
-    /// it commits.
+    /// The newest commit position that has been written to the log. A position that is only queued does not count, because a torn write may
+    /// damage it together with the entries that it commits.
     pub committed: Option<LogId>,
     /// The recent duration of a sync, as a mean in which later syncs weigh more.
     pub sync_time: Duration,
@@ -342,7 +345,8 @@ impl Flusher {
         }
     }
 
-    /// Works like [`Self::flush_queued`], but returns an error. The log must not be used after that.
+    /// Flushes the queued records like [`Self::flush_queued`], but returns an I/O error to the caller. The log must not be used after an
+    /// error.
     pub(super) fn try_flush_queued(&mut self, shared: &Shared) -> io::Result<()> {
         let mut batch = std::mem::take(&mut self.batch);
         {
@@ -374,8 +378,8 @@ impl Flusher {
         }
     }
 
-    /// Requests a checkpoint if the log's uncompressed size has reached the checkpoint limit, so that a start decodes no more than it would
-    /// without compression.
+    /// Requests a checkpoint if the log's uncompressed size has reached the checkpoint limit. This ensures that startup has no more log
+    /// data to decode than it would have without compression.
     fn check_size(&mut self, shared: &Shared, state: &State) {
         let segment_bytes = self.directory.segment_bytes();
         if self.unchecked_bytes < segment_bytes {

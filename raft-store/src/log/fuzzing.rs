@@ -1,4 +1,4 @@
-//! Fuzzing helpers for the log: whole segments in a directory, as a start finds them.
+//! Fuzzing helpers for the Raft log. They work on a directory of whole segment files, as a member finds it at startup.
 
 use std::path::Path;
 
@@ -8,7 +8,8 @@ use super::segment::Directory;
 use crate::command::Batch;
 use crate::raft::{Entry, Payload, Vote, log_id};
 
-/// Recovers the log in `folder`, and returns whether it was accepted. Asserts that a second recovery finds the same.
+/// Recovers the log in `folder`, and returns whether the recovery succeeded. If it did, asserts that a second recovery gives the same
+/// result.
 pub fn recover_foreign(folder: &Path, member: u64) -> bool {
     let start = || {
         let directory = Directory::open(folder.to_owned(), 4096);

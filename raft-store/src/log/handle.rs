@@ -1,4 +1,4 @@
-//! A handle to the open log, which Raft owns, for the code that verifies it.
+//! A handle through which the code that verifies the log can access it while Raft owns the open log.
 
 use std::io;
 use std::sync::Arc;
@@ -43,12 +43,13 @@ impl LogHandle {
         self.shared.state.lock().last
     }
 
-    /// Returns the durable commit index, below which the log never falls again, whatever crashes or elections follow.
+    /// Returns the durable commit index. The log never loses the entries up to this index, even after a crash or an election.
     pub fn durable_commit(&self) -> u64 {
         self.shared.durable_commit.load(Ordering::Relaxed)
     }
 
-    /// Returns the mark of the entry at `index`, or `None` if the log does not hold the entry or cannot read it.
+    /// Returns the [`EntryMark`] that uniquely identifies the log entry at `index`, or `None` if the log does not hold the entry or cannot
+    /// read it.
     pub fn mark(&self, index: u64) -> Option<EntryMark> {
         let entry = LogReader::new(self.clone())
             .entries(index..=index)
@@ -86,7 +87,8 @@ impl LogHandle {
         self.shared.damage.get()
     }
 
-    /// Returns the mark of an entry like [`Self::mark`], but also works for an entry that has been purged.
+    /// Like [`Self::mark`], returns the `EntryMark` that tells the log entry `id` apart from any other entry. It also works for an entry
+    /// that has been purged, whose mark then has only the id.
     pub fn mark_of(&self, id: LogId) -> EntryMark {
         self.mark(id.index)
             .filter(|mark| mark.id == id)

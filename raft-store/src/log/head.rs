@@ -1,10 +1,11 @@
-//! The head marker: an empty file whose name gives the number and length of the newest segment. Without it, a log whose end was deleted or
-//! truncated would look like a shorter log.
+//! The head marker: an empty file whose name gives the number and length of the log's newest segment. Without it, a log whose end was
+//! deleted or truncated would look like an intact shorter log.
 //!
-//! It is renamed after the segment's first sync and need not be durable itself, because an outdated name only proves less. So it does no
-//! harm that older versions do not update it.
+//! The marker is renamed after the segment's first sync. The rename need not be durable, because an outdated name only understates the
+//! log's length. For the same reason it does no harm that older versions do not update the marker.
 //!
-//! Before the first segment its name is `empty.head`, which older versions ignore. That distinguishes a new log from a lost one.
+//! Before the first segment exists, the marker is named `empty.head`, which older versions ignore. That distinguishes a new log from a lost
+//! one.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +28,7 @@ pub fn create_empty(path: &Path) -> io::Result<()> {
         .try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
-/// Returns whether the directory `path` has neither a segment nor a head marker that names one.
+/// Returns whether the log directory `path` is unused: it holds no segment file, and no marker file that names the newest segment.
 pub fn is_unused(path: &Path) -> bool {
     let names = Directory::read_only(path.to_owned()).names();
     names.is_ok_and(|names| {
@@ -65,7 +66,7 @@ pub fn set_head(directory: &Directory, segment: &Segment) -> io::Result<()> {
     fs::rename(path.join(old), new)
 }
 
-/// Fails if the log has lost its end.
+/// Fails if the newest part of the log is lost: its last known segment is missing, has been truncated, or has a damaged first record.
 pub(super) fn check_head(directory: &Directory) -> Result<(), OpenError> {
     let names = directory.names().map_err(OpenError::Log)?;
     let Some((number, length)) = names.iter().filter_map(|name| parse(name)).max() else {

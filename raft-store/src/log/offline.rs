@@ -43,7 +43,7 @@ impl LogStorage {
         Self::create(path, member, records)
     }
 
-    /// Creates an empty log with `vote`, so that the member follows no leader older than that vote's.
+    /// Creates a log that has no entries and holds only `vote`, so that the member follows no leader from before that vote.
     pub fn begin_with_vote(path: &Path, member: u64, vote: Vote) -> Result<(), OpenError> {
         Self::create(path, member, vec![Record::Vote(vote)])
     }

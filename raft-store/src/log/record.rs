@@ -39,7 +39,8 @@ pub enum Record {
 }
 
 impl Record {
-    /// Appends the record with an unfinished header; returns its padded length.
+    /// Appends the encoded record to `out`, and returns its length including padding. The record's header is incomplete until
+    /// `finish_header` is called.
     pub fn encode(&self, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         out.resize(start + HEADER, 0);
@@ -102,8 +103,8 @@ impl Record {
     }
 }
 
-/// Writes the first fields of the header of the last record in `out`, which begins at `start`, and pads the record. Returns its padded
-/// length.
+/// Frames the last record in `out`, which begins at the offset `start`: writes the magic number, payload length, kind and format into its
+/// header, and pads it with zeros. Returns the length of the padded record.
 fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
     let payload = out.len() - start - HEADER;
     let header = &mut out[start..start + HEADER];

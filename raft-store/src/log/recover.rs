@@ -30,7 +30,8 @@ pub struct Tail {
     leftovers: u64,
 }
 
-/// Reads the log of `member` into `state`, and writes nothing. On an error, `state` has the records before it.
+/// Reads the log of `member` into `state`, without writing to disk. If an error occurs, `state` holds the records that were read before the
+/// error.
 pub fn scan(
     directory: &Directory,
     member: u64,

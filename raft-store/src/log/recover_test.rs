@@ -57,7 +57,8 @@ async fn append(log: &mut LogStorage, term: u64, indexes: std::ops::Range<u64>) 
     flushed.await.unwrap().unwrap();
 }
 
-/// Writes a log with a vote and three flushes, of the entries 0..3, 3..4 and 4..8. Returns its only segment, without the empty rest.
+/// Writes a sample log with a vote and the entries 0..3, 3..4 and 4..8 in three flushes. Returns the bytes of its only segment, without the
+/// unused space at the end.
 async fn sample(path: &Path) -> Vec<u8> {
     let mut log = open(path).unwrap();
     log.save_vote(&Vote::new_committed(1, MEMBER))
@@ -225,8 +226,8 @@ async fn truncation_purge_and_votes_survive_a_restart() {
     }
 }
 
-/// Checks that the stored commit index never covers entries that a torn write may lose. A segment begins with the commit position from
-/// before it, not with the one that its entries are about to establish, because those entries may be torn and replaced by others.
+/// Checks that the stored commit index never covers entries that a torn write may lose. A new segment must begin with the commit index from
+/// before the segment, and not with one that covers its own entries, because those entries may be torn and replaced by others.
 #[tokio::test]
 async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
     let dir = tempfile::tempdir().unwrap();
@@ -278,7 +279,7 @@ async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
 }
 
 #[tokio::test]
-async fn promised_vote_is_written_once_and_never_replaces_a_higher_vote() {
+async fn vote_that_is_queued_in_advance_is_written_once_and_never_replaces_a_higher_vote() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();

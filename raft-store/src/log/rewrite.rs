@@ -131,7 +131,7 @@ mod tests {
         Offline::read(path, MEMBER).unwrap()
     }
 
-    /// The log's bounds, and its entries with their lengths without compression.
+    /// Returns the log's bounds, and each of its entries with its uncompressed length.
     fn content(log: &Offline) -> (Bounds, Vec<(Entry, u32)>) {
         let mut entries = Vec::new();
         let mut keep = |entry: Entry| {
@@ -158,7 +158,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(8))]
         #[test]
-        fn compressed_log_and_its_copy_hold_the_same_as_a_plain_log(
+        fn compressed_log_and_its_uncompressed_rewrite_have_the_same_content_as_a_plain_log(
             values in vec((vec(any::<u8>(), 0..400), 0..9_usize), 4..10), purged in proptest::option::of(0..3_u64),
         ) {
             let mut records = vec![Record::Vote(Vote::new_committed(1, MEMBER))];

@@ -1,4 +1,5 @@
-//! The log's files: named by number, written with zeros before they are used, reused once purged.
+//! The segment files of the Raft log. Each is named by its number, is filled with zeros before it is used, and is reused once its entries
+//! have been purged.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
@@ -132,8 +133,8 @@ impl Directory {
         self.sync()
     }
 
-    /// Creates segment `number` with capacity for at least `bytes`. It uses a spare file, or else creates a short segment, so that it is
-    /// ready soon.
+    /// Creates log segment `number` with capacity for at least `bytes`. It reuses an old or preallocated segment file if there is one.
+    /// Otherwise it creates a short segment, because that is ready sooner.
     pub fn create(&self, number: u64, bytes: u64) -> io::Result<Segment> {
         let path = self.path_of(number);
         // The oldest, so that no purged entry stays on the disk for good.
@@ -171,7 +172,7 @@ impl Directory {
             .collect())
     }
 
-    /// Writes a segment that was deleted while it was open back to its name.
+    /// Recreates the file of a segment that was deleted while it was open, by copying its content from the open file.
     pub fn write_back(&self, deleted: &Segment) -> io::Result<()> {
         // The whole directory may have been deleted.
         if let Err(error) = fs::create_dir(&self.path)
@@ -189,7 +190,8 @@ impl Directory {
         self.sync()
     }
 
-    /// Retires a purged segment: it is kept as a spare of ordinary size, or deleted.
+    /// Disposes of a purged segment file. If it has the standard size and there are not enough spare files, it is kept as a spare for
+    /// reuse. Otherwise it is deleted.
     pub fn retire(&self, number: u64) -> io::Result<()> {
         let path = self.path_of(number);
         let ordinary = match fs::metadata(&path) {

@@ -1,6 +1,6 @@
-//! Prepares the next segment in advance on its own thread, by writing every block once. The first sync of a block that was only
-//! preallocated also makes the file system write, and takes twice as long. Large writes hardly notice that, so while they prevail the blocks
-//! are only allocated.
+//! Prepares the next log segment in advance on a separate thread, by writing every block of the file once. This makes later syncs faster:
+//! the first sync of a block that was only preallocated causes an extra write by the file system, and takes twice as long. That delay
+//! hardly matters for large writes, so while most writes are large, the blocks are only preallocated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use super::segment::{Directory, preallocate};
 use crate::{limits, threads};
 
-/// Prepares spare log segments in the background, one at a time.
+/// Creates Raft log segment files in the background before they are needed, one at a time.
 pub struct SpareMaker {
     directory: Directory,
     stopping: Arc<AtomicBool>,
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spare_reads_as_zeros_whether_or_not_it_was_filled() {
+    fn spare_log_segment_reads_as_zeros_whether_or_not_it_was_prefilled() {
         const BYTES: u64 = 1 << 20;
         for write_bytes in [300, 8 * limits::LOG_LARGE_WRITE_BYTES] {
             let dir = tempfile::tempdir().unwrap();

@@ -11,11 +11,12 @@ pub struct Position {
     pub segment: u64,
     pub offset: u32,
     pub len: u32,
-    /// The record's length without compression, by which reads and the log's size are limited.
+    /// The record's uncompressed length. The limits on the size of a read and of the log are measured in uncompressed bytes.
     pub plain_len: u32,
 }
 
-/// The log as its users see it, appended entries included from the moment they are queued.
+/// The in-memory state of the Raft log as its users see it. It includes appended entries as soon as they are queued, before they are
+/// written to disk.
 #[derive(Debug, Default)]
 pub struct State {
     pub vote: Option<Vote>,
@@ -44,7 +45,7 @@ impl State {
         self.cached_bytes += bytes;
     }
 
-    /// Records that the next entry was written at `position`, and evicts the entries that the cache no longer needs to hold.
+    /// Records that the next log entry, which has the index `index`, was written at `position`.
     pub fn written(&mut self, index: u64, position: Position) {
         if self.positions.is_empty() {
             self.first = index;
@@ -122,8 +123,8 @@ impl State {
         (self.first + count as u64).checked_sub(1)
     }
 
-    /// Returns the index of the last entry that is not among the newest entries whose uncompressed size totals at most `bytes`. Returns
-    /// `None` if all entries fit.
+    /// Adds up the uncompressed sizes of the log entries from the newest backwards, and returns the index of the entry at which the sum
+    /// first exceeds `bytes`. Returns `None` if all entries together fit in `bytes`.
     pub fn last_before_bytes(&self, bytes: u64) -> Option<u64> {
         let mut sum = 0;
         let at = self.positions.iter().rposition(|position| {

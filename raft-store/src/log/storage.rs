@@ -1,4 +1,5 @@
-//! The log as openraft sees it: votes, entries, truncation and purge, all through the flusher's queue.
+//! Implements openraft's log storage interface. Votes, new entries, truncations and purges are all written through the queue of the log's
+//! flusher.
 
 use std::collections::HashMap;
 use std::fmt::{Debug, Display};

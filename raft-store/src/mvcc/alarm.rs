@@ -16,8 +16,8 @@ const PREFIX: &[u8] = b"alarm/";
 /// The active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// The active alarms, each with whether the member clears it by itself once the cause is gone. Versions before 0.3 raise such alarms
-    /// for a low disk.
+    /// The active alarms, keyed by kind and member id. The value says whether the alarm is automatic, which means that the member clears it
+    /// by itself once the cause is gone. Versions before 0.3 raise automatic alarms when a disk is low.
     on: BTreeMap<(AlarmKind, u64), bool>,
 }
 
@@ -35,7 +35,8 @@ impl Alarms {
         Ok(Self { on })
     }
 
-    /// Activates an alarm. An alarm that an operator must disarm never becomes automatic.
+    /// Activates an alarm. The member clears an `automatic` alarm by itself once its cause is gone. An active alarm that an operator must
+    /// disarm stays that way, even if `automatic` is set.
     pub fn activate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) {
         let now = self
             .on
@@ -45,7 +46,8 @@ impl Alarms {
         writes.put(Family::Meta, key(alarm), vec![u8::from(*now)]);
     }
 
-    /// Deactivates an alarm; returns whether it was active. No member clears an alarm that an operator must disarm.
+    /// Deactivates an alarm, and returns whether it did. `automatic` is set if a member clears the alarm by itself. In that case an alarm
+    /// that an operator must disarm stays active.
     pub fn deactivate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) -> bool {
         let at = (alarm.kind, alarm.member_id);
         if self.on.get(&at).is_none_or(|now| automatic && !now) {
@@ -64,7 +66,8 @@ impl Alarms {
         self.on.keys().map(alarm).collect()
     }
 
-    /// Returns whether the member raised the alarm and clears it by itself, or `None` if the alarm is not active.
+    /// Returns whether the alarm is automatic, which means that its member has raised it and will clear it by itself. Returns `None` if the
+    /// alarm is not active.
     pub fn is_automatic(&self, alarm: Alarm) -> Option<bool> {
         self.on.get(&(alarm.kind, alarm.member_id)).copied()
     }
@@ -117,7 +120,7 @@ pub fn cost(command: &Command) -> Option<u64> {
     (bytes > 0).then_some(bytes as u64)
 }
 
-/// Removes all alarms from a state that becomes another cluster's.
+/// Removes all alarms from a state that is about to be used for a new cluster.
 pub fn clear(view: &dyn Read, writes: &mut WriteSet) -> Result<(), EngineError> {
     each(view, &mut |key, _| {
         writes.delete(Family::Meta, key.to_vec());

@@ -19,7 +19,7 @@ use crate::planted::{Bug, planted};
 use crate::types::FenceKind;
 use crate::*;
 
-/// The part of the state kept in memory: small, and rebuilt from the engine at start.
+/// The part of the MVCC state that is kept in memory. It is small, and is rebuilt from the storage engine at start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mvcc {
     pub horizon: RevisionBounds,
@@ -36,7 +36,7 @@ pub struct Effects {
     pub events: Vec<Arc<Event>>,
     pub leases: Vec<LeaseEffect>,
     pub tokens: Vec<AuthToken>,
-    /// Whether the compaction floor moved.
+    /// Whether the compaction revision, before which history can no longer be read, has advanced.
     pub compacted: bool,
 }
 
@@ -85,8 +85,10 @@ impl Mvcc {
         })
     }
 
-    /// Applies one command that entered the log in `term`. `Err` is the engine's failure: apply must stop. The state is
-    /// the same whether the response is wanted or not.
+    /// Applies one command that was appended to the log in `term`. The inner result is the command's outcome or its rejection. The outer
+    /// `Err` is a failure of the storage engine, after which no further command may be applied.
+    ///
+    /// The resulting state is the same whether or not `response` asks for a response.
     pub fn apply(
         &mut self,
         base: &dyn Read,

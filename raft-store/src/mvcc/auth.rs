@@ -16,7 +16,7 @@ use crate::command::Command;
 const HEAD: &[u8] = b"auth";
 const ROWS: &[u8] = b"auth/";
 const ROWS_END: &[u8] = b"auth0";
-/// A placeholder for an auth version, which means that the caller needs no authorization.
+/// The special auth version of a request whose caller is trusted and needs no authorization.
 pub const TRUSTED: u64 = u64::MAX;
 /// The format version of data directories and snapshots that have auth rows. Releases that would serve the data without authorization
 /// cannot open this format.
@@ -101,14 +101,15 @@ impl AuthRows {
         }
     }
 
-    /// Fails unless a request that was authorized by `version` of the auth rows is still authorized.
+    /// Checks that a request's authorization is still valid. `version` is the version of the users and roles against which the request was
+    /// authorized. Fails if authentication is enabled and they have changed since.
     pub(crate) fn check(&self, version: u64) -> Result<(), Error> {
         let holds = !self.enabled || version == self.version || version == TRUSTED;
         holds.then_some(()).ok_or(Error::Fenced)
     }
 
-    /// Checks a command's authorization, and returns the command to apply. A command without an auth version comes from a member that knew
-    /// of no auth rows.
+    /// Checks that a command was authorized under the current version of the users and roles, and returns the command to apply. A command
+    /// without such a version comes from a member that knew of no users or roles.
     pub(crate) fn admit(&self, command: Command) -> Result<Command, Error> {
         match command {
             Command::Authorized { version, command } => self.check(version).map(|()| *command),

@@ -1,7 +1,8 @@
-//! Removes the history below the compaction floor, in small steps in the background.
+//! Removes the history below the compacted revision, in small steps in the background.
 //!
-//! Every change names the version that it replaced, so a step reads only the changes between the old floor and the new one, never the keys.
-//! It removes only what no reader above the floor can see, so it need not be replicated.
+//! Every change records the version that it replaced. So a step reads only the changes between the previous compacted revision and the new
+//! one, and never scans the keys. It removes only data that no reader above the compacted revision can see, so the removal need not be
+//! replicated.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/kvstore_compaction.go`.
 
@@ -17,11 +18,11 @@ const CLEANED: &[u8] = b"cleaned";
 /// The progress of the cleanup after compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleaned {
-    /// The compaction floor up to which the cleanup is complete.
+    /// The compaction revision up to which the cleanup of old versions is complete.
     floor: i64,
-    /// The last change that was examined in the cleanup towards the next floor.
+    /// The revision of the last change that has been examined by the cleanup in progress, which works towards the next compaction revision.
     at: Revision,
-    /// The compaction floor that is being cleaned up to, or 0 if there is none.
+    /// The compaction revision up to which old versions are currently being removed, or 0 if no removal is in progress.
     target: i64,
 }
 
@@ -59,8 +60,8 @@ impl Cleaned {
     }
 }
 
-/// Adds to `writes` the removal of the versions that at most `limit` changes have made obsolete. Commit `writes` and call again until the
-/// floor is reached.
+/// Performs one step of a compaction: it examines at most `limit` changes, and adds to `writes` the removal of the key versions that they
+/// made obsolete. Returns the progress so far. Commit `writes` and call it again until the progress reaches `floor`.
 pub fn step(
     view: &dyn Read,
     cleaned: Cleaned,

@@ -17,7 +17,8 @@ use crate::disk::WriteError;
 pub enum Family {
     /// Maps each key to its newest state.
     Current,
-    /// Maps a key and a revision, newest first, to a version of the key. It holds every deletion, and some of the other versions.
+    /// Maps a key and a revision to the version of the key at that revision, with the newest revision sorted first. It holds every
+    /// deletion, but only some of the other versions.
     Kv,
     /// Maps a revision and sub-revision to the change that was made there.
     Rev,

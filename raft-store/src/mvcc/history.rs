@@ -1,8 +1,8 @@
 //! Reads keys as they were at an older revision.
 //!
-//! `current` holds the keys that have not changed since. The others are found by walking backwards through their changes, each of which
-//! names the change that it replaced. `kv` marks every deletion, and one in every [`VERSIONS_PER_MARK`] versions of each key, so that the
-//! walk is short. This module must not know requests.
+//! The column family `current` holds the keys that have not changed since that revision. Other keys are found by walking backwards through
+//! their changes, each of which names the change that it replaced. To keep that walk short, the column family `kv` has a row for every
+//! deletion, and for one in every [`VERSIONS_PER_MARK`] versions of each key. This module must not know requests.
 
 use super::engine::{EngineError, Family, Read, Step};
 use super::keys::{self, Revision};
@@ -10,16 +10,18 @@ use super::range::change;
 use super::record::{Change, Current, Version};
 use crate::codec::DecodeError;
 
-/// One in this many versions of a key is marked in `kv`, so a historical read steps over fewer changes than that.
+/// The interval, in versions of a key, at which the column family `kv` gets a row that marks the version's revision. A read of an old
+/// version therefore steps over fewer changes of the key than this.
 pub const VERSIONS_PER_MARK: i64 = if cfg!(test) { 3 } else { 16 };
 
-/// The maximum number of marked keys that are read ahead of the scan of `current`.
+/// The maximum number of keys that are read ahead from the column family `kv` while a historical read scans the column family `current`.
 const MARKS_AHEAD: usize = if cfg!(test) { 2 } else { 1_000 };
 
 /// The number of rows of one key that a scan skips one by one before it uses a seek.
 const STEPS_BEFORE_SEEK: u32 = 8;
 
-/// Returns whether this version of a key gets a row in the column family `kv` when it is put.
+/// Returns whether a put that gives a key this version number also writes a marker row to the column family `kv`. Such rows shorten reads
+/// at past revisions.
 pub fn is_marked(version: i64) -> bool {
     version % VERSIONS_PER_MARK == 0
 }
@@ -27,9 +29,10 @@ pub fn is_marked(version: i64) -> bool {
 /// The state of a key at a past revision.
 #[derive(Debug)]
 pub enum Past<'a> {
-    /// The key has not changed since, and this is its `current` row.
+    /// The key has not changed since the requested revision. The bytes are its row in the column family `current`.
     Still(&'a [u8]),
-    /// The key has changed since. Its past state is the one replaced by this change, or by an earlier change since the key was created.
+    /// The key has changed since the requested revision. Its state at that revision is the one that was replaced by the change at this
+    /// revision, or by an earlier change since the key was created.
     Before(Revision),
 }
 
@@ -71,8 +74,8 @@ pub fn scan(
     })
 }
 
-/// Returns whether the key that was changed at `later` had already been created at `revision`, counting only the creation that this change
-/// follows.
+/// Returns whether the key that was changed at `later` already existed at the earlier `revision`. If the key was deleted and created again,
+/// only the lifetime to which the change at `later` belongs counts.
 fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, EngineError> {
     let mut later = held(view, later)?;
     if later.deleted {
@@ -84,7 +87,8 @@ fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, Engine
     Ok(later.create_revision <= revision)
 }
 
-/// Walks back from the change at `later`, and returns the newest change of the same key that is not above `revision`.
+/// Returns the newest change of a key whose revision is at most `revision`, with the revision of that change. The search starts at the
+/// key's change at `later` and follows the links to previous changes.
 pub fn before(
     view: &dyn Read,
     later: Revision,
@@ -102,7 +106,8 @@ pub fn before(
     }
 }
 
-/// Visits every change that the history holds, key by key and newest first. The visitor can skip the remaining changes of a key.
+/// Calls `visit` for every change that the history holds, key by key and newest first. If `visit` returns `false`, the remaining changes of
+/// that key are skipped.
 pub fn changes(
     view: &dyn Read,
     visit: &mut dyn FnMut(Revision, &Change) -> Result<bool, EngineError>,
@@ -143,11 +148,14 @@ struct Mark {
     deleted: bool,
 }
 
-/// A visitor that receives a key, its `current` row, and its retained marks, newest first.
+/// A callback that receives a key, its row in the column family `current` if it has one, and its retained `Mark`s, newest first.
 type VisitKey<'a> = dyn FnMut(&[u8], Option<&[u8]>, &[Mark]) -> Result<(), EngineError> + 'a;
 
-/// Visits, in order, the keys in `[start, end)` that exist or have retained marks. `keep` receives the marks of each key, newest first, and
-/// retains those that it needs, until it returns false.
+/// Visits, in order, the keys in `[start, end)` that exist or for which `keep` retains a `Mark`, which is the record of one version or
+/// deletion of a key.
+///
+/// `keep` is called with the marks of each key, newest first, until it returns false. It adds the marks that it needs to the vector, which
+/// is then passed to `visit`.
 fn each_key(
     view: &dyn Read,
     start: &[u8],
@@ -186,7 +194,8 @@ fn each_key(
 
 type Marked = Vec<(Vec<u8>, Vec<Mark>)>;
 
-/// Returns the first keys in `[start, end)` that have marks that `keep` retains.
+/// Returns the first keys in `[start, end)`, at most `MARKS_AHEAD`, for which `keep` retains at least one `Mark`, each with its retained
+/// marks. A mark is a row of the column family `kv` that records a version or the deletion of a key.
 fn marked_keys(
     view: &dyn Read,
     start: &[u8],

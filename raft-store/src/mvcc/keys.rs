@@ -1,7 +1,7 @@
-//! How the column families' keys are laid out, so that byte order is the order wanted.
+//! The key layouts of the column families, which make the keys' byte order the order in which they are read.
 //!
-//! `current` uses the user's key as it is. `kv` escapes it (`00` → `00 ff`, end `00 01`) and appends the inverted
-//! revision: the marked versions of a key are together, newest first. `rev` is revision and sub-revision, big-endian.
+//! `current` uses the user's key unchanged. `kv` escapes the key (`00` → `00 ff`, terminated by `00 01`) and appends the inverted revision,
+//! so that the rows of one key are adjacent, newest first. `rev` uses the revision and the sub-revision, both big-endian.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/revision.go`.
 
@@ -22,7 +22,7 @@ impl fmt::Display for Revision {
 
 const END: [u8; 2] = [0, 1];
 
-/// Escapes a key without appending the terminator. The result is a bound for ranges over `kv`.
+/// Escapes a key without appending the terminator. The result can be used as a bound of a range scan over the column family `kv`.
 pub fn escape(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 10);
     if memchr_zero(key) {
@@ -42,7 +42,7 @@ fn memchr_zero(key: &[u8]) -> bool {
     key.contains(&0)
 }
 
-/// The `kv` key of one version.
+/// Returns the key in the `kv` column family under which the version of `key` at revision `main` is stored.
 pub fn version_key(key: &[u8], main: i64) -> Vec<u8> {
     let mut out = escape(key);
     out.extend_from_slice(&END);
@@ -82,7 +82,7 @@ pub fn unescape(escaped: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The `rev` key of a change.
+/// Returns the key under which the change with this revision is stored in the column family `rev`.
 pub fn revision_key(revision: Revision) -> [u8; 12] {
     let mut out = [0; 12];
     out[..8].copy_from_slice(&revision.main.to_be_bytes());

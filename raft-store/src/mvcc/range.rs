@@ -1,6 +1,7 @@
-//! Range: reading keys as of a revision, with all of etcd's options.
+//! Executes range requests, which read keys as of a revision, with all of etcd's options.
 //!
-//! Pure over a [`Read`] view; must not know whether that is RocksDB, memory, or a transaction in progress.
+//! This module reads only through a [`Read`] view, and has no side effects. It must not depend on whether that view is RocksDB, memory, or
+//! a transaction in progress.
 
 use std::cmp::Ordering;
 
@@ -64,8 +65,8 @@ pub fn is_plain(horizon: RevisionBounds, request: &RangeRequest) -> bool {
         && request.sort_order != SortOrder::Descend
 }
 
-/// Reads the first keys of a plain range, up to the key with which they exceed `bytes`. Also returns the key at which the rest begins, if
-/// there may be more.
+/// Reads the next chunk of a range request that asks for the current keys in ascending order, without a limit or filters. It reads keys
+/// until their total size exceeds `bytes`. Returns the key-value pairs, and the key at which the next chunk begins if there may be more.
 pub fn piece(
     view: &dyn Read,
     request: &RangeRequest,
@@ -100,8 +101,8 @@ fn scan(
     }
 }
 
-/// Executes a range request like [`range`], but from the row cache. Returns `None` if not all rows are cached, if there are many, or if the
-/// request reads history.
+/// Executes a range request like [`range`], but from the row cache. Returns `None` if not all rows of the range are cached, if the range
+/// has more than `SHORT_RANGE_KEYS` keys, or if the request reads a past revision.
 pub fn known_range(
     rows: &mut Rows,
     horizon: RevisionBounds,
@@ -133,14 +134,15 @@ pub fn known_range(
     Ok(Some(found.into_response(horizon.revision, request)))
 }
 
-/// The rows that a request asks for, as they are in the engine.
+/// The rows that a range request asks for, read in advance and still in the storage engine's encoding.
 pub enum PrefetchedRows {
     One(Option<Bytes>),
     /// Several rows with their keys, in key order.
     Many(Vec<(Bytes, Bytes)>),
 }
 
-/// Reads the rows that [`range`] would read. Returns `None` if they are too much data, or if the request reads history.
+/// Prefetches the rows that [`range`] would read. Returns `None` if there are too many rows or bytes, or if the request reads an earlier
+/// revision.
 pub fn read_few(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -192,7 +194,8 @@ impl PrefetchedRows {
         Ok(found.into_response(horizon.revision, request))
     }
 
-    /// Adds these rows to the row cache, if the cache admits them. `rows` must belong to the view that they were read from.
+    /// Adds these prefetched rows to the row cache `rows`, if the cache admits them. The cache must belong to the same view of the state
+    /// that they were read from.
     pub fn keep(&self, rows: &mut Rows, request: &RangeRequest) {
         let (start, end) = bounds(&request.range);
         let size = match self {
@@ -216,7 +219,7 @@ fn is_historical(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.revision > 0 && request.revision < horizon.revision
 }
 
-/// Rejects a revision that the store does not hold yet, or no longer holds.
+/// Checks that `revision` can be read. Fails if it is newer than the store's current revision, or if it has been compacted.
 pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Error> {
     if revision > horizon.revision {
         return Err(Error::FutureRevision {
@@ -231,7 +234,7 @@ pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Erro
     Ok(())
 }
 
-/// The newest state of one key.
+/// Reads the current state of one key. Returns `None` if the key does not exist.
 pub fn current(view: &dyn Read, key: &[u8]) -> Result<Option<Current>, EngineError> {
     let raw = view.get(Family::Current, key)?;
     raw.map(Current::decode)
@@ -264,14 +267,14 @@ pub fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
 
 /// Collects the results of a scan: it counts all keys, and keeps those that the response needs.
 struct Collector {
-    /// An arena for keys and values: one allocation for many.
+    /// A buffer into which keys and values are copied, so that many of them share one allocation.
     room: BytesMut,
     kvs: Vec<KeyValue>,
     count: i64,
     /// The maximum number of keys to keep. It is one more than the request's limit, to detect that there are more.
     keep: usize,
     values: bool,
-    /// Whether the keys are kept, or only counted.
+    /// Whether the collector copies the keys into the result. If `false`, it only counts them.
     copies: bool,
     /// The remaining budget for the bytes that the scan reads and keeps.
     left: ReadBudget,
@@ -306,7 +309,7 @@ impl Collector {
         self.kvs.len() < self.keep
     }
 
-    /// Adds a row whose buffer may be shared instead of copied.
+    /// Adds a row to the result of the range. The result shares the buffers of `key` and `row` instead of copying them.
     fn take(&mut self, key: &Bytes, row: &Bytes) -> Result<(), EngineError> {
         if self.count() {
             let (mut head, at) =

@@ -1,4 +1,4 @@
-//! Range options, nested transactions and fences, case by case.
+//! Tests individual cases of range options, nested transactions and fenced commands.
 
 use super::apply::{Effects, Mvcc, Respond};
 use super::engine::{MemoryEngine, WriteSet};
@@ -147,7 +147,7 @@ fn compare(key: &'static str, op: CompareOp, target: CompareTarget) -> Compare {
 }
 
 #[test]
-fn transaction_comparisons_evaluate_as_specified() {
+fn transaction_comparisons_evaluate_versions_revisions_values_and_leases_of_keys() {
     use CompareOp::*;
     let check = |compare: Compare, expected: bool| {
         let request = TxnRequest {

@@ -1,7 +1,8 @@
-//! The values stored in the column families: the current state of a key, a version, and a change.
+//! The formats of the values in the column families: the current state of a key (`current`), a marked version of a key at which historical
+//! reads can start (`kv`), and a change (`rev`).
 //!
-//! Each begins with a format byte. The value of a key is in `current` and in its change's `rev` row; `kv` marks some of the changes of a
-//! key. The engine may store a large `current` row as a [reference](super::reference).
+//! Each value begins with a format byte. A key's value is stored in `current` and in the `rev` row of the change that wrote it. `kv` has
+//! rows for only some of a key's changes. The engine may store a large `current` row as a [reference](super::reference).
 
 use bytes::Bytes;
 
@@ -71,7 +72,8 @@ impl Current {
     }
 }
 
-/// A row of the column family `kv`: a marked version of a key, at which reads of history can start.
+/// A row of the column family `kv`, which indexes only some versions of each key. A read at an older revision starts at such a version, and
+/// follows the key's changes backwards from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     pub sub: u32,
@@ -102,7 +104,8 @@ impl Version {
     }
 }
 
-/// A `rev` row: one change. A deletion has the version that it replaced, and neither value nor lease.
+/// A row of the column family `rev`, which records one change of a key. The row of a deletion has the version that was deleted, and neither
+/// a value nor a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub deleted: bool,
@@ -110,7 +113,7 @@ pub struct Change {
     pub create_revision: i64,
     pub version: i64,
     pub lease: i64,
-    /// The version this change replaced.
+    /// The revision of the key's previous version, which this change replaced, or `None` if there was none.
     pub previous: Option<Revision>,
     pub value: Bytes,
 }
@@ -152,7 +155,8 @@ impl Change {
         })
     }
 
-    /// Returns the key-value pair as this change, made at revision `main`, left it.
+    /// Converts this change, made at revision `main`, into the key's state after the change. For a deletion, only the key and
+    /// `mod_revision` are set.
     pub fn into_key_value(self, main: i64) -> KeyValue {
         if self.deleted {
             return KeyValue {

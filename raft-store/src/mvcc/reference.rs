@@ -19,7 +19,8 @@ use crate::codec::DecodeError;
 
 const FORMAT: u8 = 2;
 
-/// Returns the reference that can stand for the `current` row `row`, or `None` if `writes` do not put its value into `rev`.
+/// Encodes `row` of the column family `current` as a reference to the copy of its value in the column family `rev`. Returns `None` if
+/// `writes` does not put that value into `rev`.
 pub fn encode(row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
     let (current, value_at) = Current::decode_head(row).ok()?;
     let (head, value) = row.split_at(value_at);
@@ -33,7 +34,7 @@ pub fn encode(row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
 }
 
 pub struct Reference<'a> {
-    /// The key of the `rev` row.
+    /// The key of the row in the column family `rev` that holds the referenced value.
     pub target: &'a [u8; 12],
     len: u32,
     checksum: u32,
@@ -54,7 +55,8 @@ impl<'a> Reference<'a> {
         })
     }
 
-    /// Returns the whole row, given the row that `rev` holds under [`Self::target`].
+    /// Returns the full row that this reference stands for. `change` is the row that the column family `rev` holds under the key
+    /// [`Self::target`], and contains the value. Fails if that row is missing or has a different value.
     pub fn resolve(&self, change: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
         let change = change.ok_or(DecodeError("the change with the value is missing"))?;
         let value_at = change.len().saturating_sub(self.len as usize);

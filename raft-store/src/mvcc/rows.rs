@@ -22,11 +22,11 @@ enum Row {
     Is(Bytes),
     /// The key has no row.
     Absent,
-    /// Nothing is known about the key: the slot only marks the end of a range.
+    /// The cache knows nothing about this key. The slot exists only to mark the end of a cached range.
     Unknown,
 }
 
-/// An entry of the row cache: a position in key order.
+/// An entry of the row cache. It holds what is known about one key, and about the gap between that key and the next cached key.
 #[derive(Debug)]
 struct Slot {
     row: Row,
@@ -42,7 +42,7 @@ pub struct Rows {
     slots: BTreeMap<Bytes, Slot>,
     /// The total size of all slots, in bytes.
     bytes: usize,
-    /// The key that the eviction hand has reached.
+    /// The key that the eviction sweep over the cached rows has reached. The next eviction continues from there.
     hand: Bytes,
     /// Fingerprints of the ranges that were requested and not cached. Only a range that is requested again is worth caching.
     asked: Vec<u32>,
@@ -76,7 +76,8 @@ impl Row {
     }
 }
 
-/// The size of a slot that holds a row of `row` bytes, including the tree's overhead.
+/// Returns the memory in bytes that the row cache needs for an entry with `key` and a row of `row` bytes, including the overhead of the
+/// cache's tree.
 pub fn size(key: &[u8], row: usize) -> usize {
     const SLOT_BYTES: usize = 128;
     SLOT_BYTES + key.len() + row
@@ -203,7 +204,8 @@ impl Rows {
         }
     }
 
-    /// Inserts a slot at `end`, unless the gap around it is already cached, so that a cached range below it does not extend beyond it.
+    /// Marks `end` as the end of a range in the row cache, so that a cached range below `end` does not extend beyond it. Does nothing if
+    /// `end` already has a slot or is inside a range that is already cached.
     fn mark_end(&mut self, end: &[u8]) {
         let below = (Unbounded, Included(end));
         match self.slots.range::<[u8], _>(below).next_back() {
@@ -251,8 +253,8 @@ impl Rows {
 pub struct WithRows<'a> {
     base: &'a dyn Read,
     rows: &'a Arc<Mutex<Rows>>,
-    /// The last row read from each column family. It is cached because a transaction compares the key that it puts, and many puts name the
-    /// same lease.
+    /// The last row that was read from each column family. It is cached because the same row is often read again: a transaction usually
+    /// compares and then puts the same key, and many puts name the same lease.
     last: RefCell<[Option<LastRead>; Family::ALL.len()]>,
 }
 

@@ -120,7 +120,7 @@ impl<'a, 'e> Write<'a, 'e> {
         })
     }
 
-    /// Writes the rows of one change; no `next` means deletion.
+    /// Writes the database rows for one change of `key` from `previous` to `next`. If `next` is `None`, the change is a deletion.
     fn record(&mut self, key: &Bytes, previous: Option<&Current>, next: Option<&Current>) {
         let modified = match next {
             Some(next) => next.modified,
@@ -193,7 +193,8 @@ impl<'a, 'e> Write<'a, 'e> {
         Ok(found)
     }
 
-    /// Executes a transaction. Its ranges are read within the budget `left`, or not at all; its writes are made in either case.
+    /// Executes a transaction. Its range reads are charged to the read budget `left`, and are skipped if that is `None` or used up. Its
+    /// writes are made in either case.
     pub fn txn(
         &mut self,
         request: TxnRequest,
@@ -270,7 +271,8 @@ impl<'a, 'e> Write<'a, 'e> {
     }
 }
 
-/// Writes the rows of the change at `modified`; no `next` means deletion.
+/// Adds to `writes` the rows for the change of `key` from `previous` to `next` at the revision `modified`. If `next` is `None`, the change
+/// is a deletion.
 pub fn write_change(
     writes: &mut WriteSet,
     key: &Bytes,
@@ -321,7 +323,8 @@ pub fn move_lease(writes: &mut WriteSet, key: &[u8], from: i64, to: i64) {
     }
 }
 
-/// The branches that a transaction and its nested transactions take, in order. They are decided on the state before the transaction.
+/// The branch (success or failure) that a transaction takes, and those that its nested transactions take, in order. All comparisons are
+/// evaluated against the state before the transaction.
 struct Path {
     succeeded: bool,
     nested: Vec<Path>,

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_are_decoded_completely_or_not_at_all() {
+    async fn frame_round_trips_and_any_damaged_byte_makes_decoding_fail() {
         let frame = Frame {
             kind: Kind::Propose,
             number: 7,

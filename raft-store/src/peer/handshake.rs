@@ -1,4 +1,5 @@
-//! The handshake that opens a connection: who calls whom, in which cluster, by which protocol. Pure.
+//! The handshake that opens a peer connection. It identifies the calling member, the called member, the cluster and the protocol version.
+//! This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ impl Hello {
         }
     }
 
-    /// Creates the hello of a caller that is not a member yet, for whichever member answers.
+    /// Creates the handshake message of a caller that is not a cluster member yet. The message is not addressed to a particular member.
     pub fn stranger() -> Self {
         Self {
             protocol: PROTOCOL,
@@ -54,7 +55,7 @@ impl Hello {
     }
 }
 
-/// Why a caller is refused.
+/// The reason why a member rejects the handshake of a peer that connects to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("the member speaks peer protocol {theirs}, the caller {yours}")]

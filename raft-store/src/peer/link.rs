@@ -56,7 +56,7 @@ impl From<io::Error> for PeerError {
 }
 
 impl PeerError {
-    /// Whether the call certainly had no effect.
+    /// Returns whether this error proves that the other member never processed the call, so that the call had no effect.
     pub fn is_unsent(&self) -> bool {
         matches!(
             self,
@@ -140,7 +140,7 @@ impl Peers {
         longest.unwrap_or_default().min(limits::MAX_ROUND_TRIP)
     }
 
-    /// Returns the election timeout for the most distant member.
+    /// Returns the election timeout that suits the round-trip time to the most distant member.
     pub fn election_timeout(&self) -> Duration {
         self.timers.election_timeout(self.round_trip())
     }
@@ -158,8 +158,8 @@ impl Peers {
         self.roster.lock().removed.contains(&id)
     }
 
-    /// Records why a caller was rejected, and returns whether the reason is new. A member that a reset has left out calls several times a
-    /// second, forever.
+    /// Records why the peer `caller` was rejected, and returns whether the reason differs from the last one. Rejections repeat, because a
+    /// member that a cluster reset has excluded keeps calling several times a second, forever.
     pub fn note_rejection(&self, caller: u64, rejection: &Rejection) -> bool {
         let mut rejected = self.rejected.lock();
         if rejected.len() >= limits::PEER_CONNECTIONS {
@@ -236,7 +236,7 @@ pub struct Link {
     pub timers: Timers,
     metrics: Metrics,
     state: Mutex<State>,
-    /// The newest index that the member must wait for before it serves a read.
+    /// The newest read index that the member at the other end of this link was told to wait for before it serves a read.
     pub asked: watch::Sender<u64>,
     /// When the member last responded to a heartbeat.
     responded: Mutex<Option<Instant>>,
@@ -277,7 +277,7 @@ impl Link {
         self.state.lock().incarnation = incarnation;
     }
 
-    /// Sends new calls to `urls`. Calls in progress continue until the new address responds.
+    /// Sends new calls to the member at `urls`. Calls in progress continue on their old connection until the new address responds.
     pub fn redirect(&self, urls: &[String]) {
         let mut state = self.state.lock();
         if state.urls != urls {
@@ -298,7 +298,7 @@ impl Link {
         samples.truncate(limits::ROUND_TRIP_SAMPLES);
     }
 
-    /// Returns the election timeout for the round trip to this member.
+    /// Returns the election timeout that suits the measured round-trip time to this member.
     pub fn election_timeout(&self) -> Duration {
         self.timers
             .election_timeout(self.round_trip().unwrap_or_default())

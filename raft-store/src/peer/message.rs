@@ -1,4 +1,5 @@
-//! The frequent messages, appended entries and proposals, which use the encoding of the log. Rare messages are JSON.
+//! Encodes the frequent messages between members, which are AppendEntries calls and proposals, in the binary encoding of the log. The rare
+//! messages are JSON instead.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};

@@ -1,4 +1,4 @@
-//! The timers of a member, as they follow from its configuration and a measured round trip (ADR 0097). Pure.
+//! Computes a member's timer durations from its configuration and a measured round-trip time (ADR 0097). It does no I/O.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Timers {
         }
     }
 
-    /// Returns the timeout for a connection or a response, which is the same for every round-trip time.
+    /// Returns the timeout for a connection or a response. It does not depend on the round-trip time between members.
     pub fn response_timeout(self) -> Duration {
         self.election_timeout.max(limits::PEER_RESPONSE_TIMEOUT)
     }

@@ -19,7 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::net::{PeerListener, PeerNetwork, PeerStream};
 use crate::limits;
 
-/// Files for TLS between members: etcd's `--peer-…` flags.
+/// The TLS settings for connections between members. They correspond to etcd's `--peer-…` flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerTls {
     /// This member's certificate, which it presents both as a server and as a client.

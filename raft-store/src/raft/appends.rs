@@ -23,20 +23,21 @@ use crate::peer::{Connection, Kind, Lane, Link, PeerError, decode_append_respons
 type Request = AppendEntriesRequest<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
 
-/// Appends in progress on one connection.
+/// The state of a stream of AppendEntries requests to one follower, over one connection.
 pub struct Appends<S> {
     link: Arc<Link>,
     lane: Lane,
     verifier: Arc<Verifier>,
-    /// The connection, which is opened for the first request, because openraft backs off before that request if the last attempt failed.
+    /// The connection to the follower. It is opened only when the first request is sent, because openraft backs off before that request if
+    /// the last attempt failed.
     connection: Option<Arc<Connection>>,
     input: S,
     /// Whether the input stream may yield more requests.
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
-    /// A delayed commit notification that no client is waiting for. The next request supersedes it, and that request's response counts for
-    /// both.
+    /// A request that only announces a new commit index, and that is held back because no client is waiting for it. The next request
+    /// replaces it, and the response to that request counts for both.
     held: Option<Request>,
     /// The deadline by which the delayed commit notification is sent.
     held_until: Pin<Box<Sleep>>,
@@ -101,8 +102,8 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// Returns the request if it must be sent now, and otherwise delays it. In both cases it replaces an already delayed commit
-    /// notification.
+    /// Returns the request if it must be sent now. Otherwise it holds the request back to be sent later, and returns `None`. In both cases,
+    /// a commit notification that was already being held back is dropped, since this request supersedes it.
     fn unless_it_can_wait(&mut self, request: Request) -> Option<Request> {
         self.held = None;
         let asked = *self.asked.borrow_and_update();
@@ -169,8 +170,8 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
     }
 }
 
-/// Sends a heartbeat again at every interval, until the connection fails. openraft sends the next one only after the response, which
-/// takes longer where the follower is distant or its disk is slow.
+/// Resends `heartbeat` at every `interval`, until the connection fails. This is needed because openraft sends the next heartbeat only after
+/// the response to the last one, which is late if the follower is distant or its disk is slow.
 async fn repeat(
     connection: Arc<Connection>,
     heartbeat: Bytes,

@@ -38,7 +38,8 @@ impl Candidacy {
         }
     }
 
-    /// Supports the candidate that is about to request this vote, unless another candidacy may still succeed. Returns whether it does.
+    /// Supports the candidate that is about to send `request`, by starting to write this member's vote to disk. It does not do so while an
+    /// earlier candidacy may still succeed. Returns whether the candidate is supported.
     pub fn support(&self, request: &VoteRequest<TypeConfig>) -> bool {
         {
             let mut begun = self.begun.lock();
@@ -51,17 +52,18 @@ impl Candidacy {
         true
     }
 
-    /// Starts writing a vote that a candidate is about to request.
+    /// Starts writing `vote` to disk early, before the candidate requests it.
     pub fn promise(&self, vote: Vote) {
         self.votes.promise(vote);
     }
 
-    /// Records the start of a candidacy: this member has granted its vote, or is the candidate.
+    /// Records that an election has just begun, in which this member is the candidate or has granted its vote to the candidate.
     pub fn begin(&self) {
         *self.begun.lock() = Some(Instant::now());
     }
 
-    /// Returns how long a successful candidacy may take.
+    /// Returns how much time this member needs to win an election as a candidate. It is estimated from the duration of a log sync, up to a
+    /// fixed maximum.
     fn needs(&self) -> Duration {
         let needs = limits::CANDIDACY_SYNCS * self.votes.sync_time();
         needs.min(limits::LONGEST_CANDIDACY)
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_rival_candidate_is_supported_while_the_vote_is_being_synced_to_disk() {
+    async fn member_grants_no_second_pre_vote_while_its_vote_is_being_synced_to_disk() {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(2, 1), None);
         let candidacy = |sync| Candidacy::new(Arc::new(Disk(sync)));
         let slow = candidacy(Duration::from_millis(200));
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_vote_that_was_never_requested_is_passed_to_raft_only_as_its_term() {
+    fn a_peers_vote_that_this_member_never_requested_only_advances_its_term() {
         let taken = |vote| reported_vote(vote, 1, 3, 2);
         assert_eq!(taken(Vote::new(4, 1)), Vote::new(4, 2));
         assert_eq!(taken(Vote::new_committed(4, 1)), Vote::new(4, 2));

@@ -11,7 +11,8 @@ use super::types::{Entry, LogId, Payload};
 /// Tracks which commits one follower has been notified of, and which it is waiting for.
 #[derive(Debug, Default)]
 pub struct Notices {
-    /// The commit index that the follower has been notified of. It is `None` at first, when the follower may be waiting for anything.
+    /// The commit index that the follower was last notified of. It is `None` until the first notification, when the leader cannot know
+    /// which index the follower is waiting for.
     told: Option<u64>,
     /// The indexes of the entries that carry writes of the follower's own clients, and that the follower does not yet know to be committed.
     own: VecDeque<u64>,
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn follower_is_notified_at_once_of_commits_of_its_own_clients_writes() {
+    fn follower_is_notified_at_once_when_a_write_of_one_of_its_own_clients_is_committed() {
         let mut notices = notices();
         check(&notices, 3, 0, false);
         check(&notices, 4, 0, true);

@@ -1,4 +1,5 @@
-//! Checks whether a follower's log is one that Raft could have produced alongside the leader's log. Pure.
+//! Checks whether a follower's log is consistent with the leader's, meaning that correct Raft operation could have produced both. It does
+//! no I/O.
 
 use super::query::{Condition, Durable, LogSummary};
 use super::types::{LogId, Vote};
@@ -7,8 +8,8 @@ use crate::planted::{Bug, planted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
-    /// The follower's log is shorter than what it had acknowledged, but contradicts nothing. This finding is certain, even if the leader
-    /// has been deposed.
+    /// The follower's log is shorter than what the follower had acknowledged, but none of its entries conflicts with the leader's log. This
+    /// finding is reliable even if the leader has since been deposed.
     #[error(
         "the data went back in time: the log ends at entry {last}, but the member had acknowledged entry {acknowledged}"
     )]
@@ -21,7 +22,7 @@ pub enum Finding {
     Diverged { index: u64 },
 }
 
-/// What a follower had acknowledged before the leader requested its log summary.
+/// The log indexes that a follower had acknowledged before the leader requested a summary of the follower's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acknowledged {
     /// The index that the follower acknowledged to this leader, in this leader's term.
@@ -30,8 +31,11 @@ pub struct Acknowledged {
     pub durable: Durable,
 }
 
-/// Compares a follower's log summary with the leader's log, which all but the last two arguments describe. `entry` returns `None` for
-/// purged entries, and `purged` has the ids that the leader remembers from that part of its history.
+/// Compares a follower's log summary with the leader's log, and returns a finding if the follower's log has lost acknowledged entries or
+/// has diverged.
+///
+/// `vote`, `purged`, `last` and `entry` describe the leader's log. `entry` returns `None` for purged entries, and `purged` has the log ids
+/// that the leader still remembers from the purged part. `known` is what the follower had acknowledged.
 pub fn compare(
     vote: Vote,
     purged: &[LogId],
@@ -102,7 +106,7 @@ mod tests {
     /// Checks which follower logs are reported as reverted or diverged. The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of
     /// its own term, all proposed by process 7.
     #[test]
-    fn only_a_log_that_raft_cannot_produce_is_reported_as_reverted_or_diverged() {
+    fn follower_log_counts_as_reverted_or_diverged_only_if_correct_raft_could_not_produce_it() {
         let entry = |index| {
             (5..=20)
                 .contains(&index)

@@ -25,8 +25,8 @@ type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 /// The number of round trips from a granted pre-vote to the winner's first heartbeat: the pre-vote, the vote, and the leader's
 /// verification.
 const ROUND_TRIPS_TO_WIN: u32 = 3;
-/// How long after its start a member leaves the election to any member that reports more committed entries. If members are restored from
-/// backups together, the newest of them then leads.
+/// The time after its start during which a member does not stand for election if another member reports more committed entries. If several
+/// members are restored from backups together, the one with the newest data therefore becomes the leader.
 const DEFERS_TO_NEWER: Duration = Duration::from_secs(5);
 
 pub struct Election {
@@ -126,8 +126,9 @@ impl Election {
         (heard != self.started).then(|| (heard, self.prober.peers.link(leader).election_timeout()))
     }
 
-    /// Returns the time of the next election attempt: after 0.7 to 1.0 election timeouts without the leader, and again after each further
-    /// 0.2 to 0.5. `jitter` is between 0 and 1.
+    /// Returns the time of the next election attempt. The first attempt comes 0.7 to 1.0 election timeouts after the last contact with the
+    /// leader, and each further one 0.2 to 0.5 timeouts after the previous attempt. `jitter`, between 0 and 1, picks the point within these
+    /// ranges.
     fn deadline(&self, jitter: f64) -> Instant {
         let (peers, times) = (&self.prober.peers, *self.times.lock());
         let wait = |timeout: Duration| timeout.mul_f64(0.2 + 0.3 * jitter);

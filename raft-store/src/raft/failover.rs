@@ -43,7 +43,8 @@ pub struct Failover {
     heartbeat: Duration,
     election: Arc<Election>,
     closed: Notify,
-    /// The last contact with the leader that was found to have ended. Any later contact, with that leader or another, invalidates it.
+    /// This member's last contact with the leader, recorded when the leader's process was found to have ended. The record no longer applies
+    /// once there is a later contact, with that leader or another one.
     lost: Mutex<Option<Contact>>,
 }
 
@@ -73,7 +74,8 @@ impl Failover {
         }
     }
 
-    /// Answers the pre-vote of a voter that has lost the same leader. Returns `None` to leave the request to Raft.
+    /// Answers a pre-vote request from a voter that has lost contact with the same leader as this member. Returns `None` if Raft should
+    /// handle the request as usual.
     pub async fn pre_vote(&self, request: &VoteRequest) -> Option<VoteResponse> {
         let vote = self.lost_leader()?;
         let candidate = request.vote.leader_id;
@@ -204,8 +206,8 @@ enum Tally {
     Pending,
 }
 
-/// Returns a member's rank as a candidate. All followers notice the loss of the leader at once, so this order chooses the candidate instead
-/// of a random timeout.
+/// Returns a member's rank as a candidate for leadership: its last log id, whether it is not a witness, and its id. All followers notice
+/// the loss of the leader at the same time, so the candidate is chosen by this rank rather than by a random timeout.
 fn rank(members: &Membership, id: u64, last: Option<LogId>) -> (Option<LogId>, bool, u64) {
     (last, !is_witness(members, id), id)
 }
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_best_ranked_member_of_a_majority_becomes_a_candidate() {
+    fn member_becomes_a_candidate_only_if_a_majority_agrees_and_no_better_ranked_member_replies() {
         check(&[&[1, 2, 3]], &[(2, 10, true)], &Tally::Won);
         check(&[&[1, 2, 3]], &[(2, 10, false)], &Tally::Pending);
         check(&[&[1, 2, 3]], &[], &Tally::Pending);

@@ -1,4 +1,5 @@
-//! Raises the format of this member's data directory, once no member is likely to go back to a version that cannot read it (ADR 0151).
+//! Upgrades the format of this member's data directory, once no member is likely to be rolled back to a version that cannot read the new
+//! format (ADR 0151).
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ pub struct FormatUpgrade {
 }
 
 impl FormatUpgrade {
-    /// Upgrades the data directory when that is due, and returns once it has the newest format.
+    /// Upgrades the data directory to the newest format once all members have been able to read that format for `self.delay`. Returns when
+    /// the directory has the newest format.
     pub async fn run(self, prober: &Prober) {
         let mut since = None;
         while !self.data_dir.is_compact() {

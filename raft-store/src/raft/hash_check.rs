@@ -1,5 +1,5 @@
-//! Each member compares its hash with those of the voters, at its start and periodically (ADR 0095). It decides only about itself,
-//! so a leader with wrong data is found like any other member.
+//! Each member compares the hash of its data with those of the voters, at its start and periodically (ADR 0095). A member decides only
+//! whether its own data is wrong, so a leader with wrong data is detected like any other member.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +33,7 @@ pub enum Digest {
         compacted: i64,
         hash: u32,
     },
-    /// The member has applied the same entries, but has not reached the requested revision.
+    /// The member has applied the same log entries, but its store is at an earlier revision than the one whose hash was requested.
     FewerRevisions,
 }
 
@@ -47,8 +47,8 @@ enum Outcome {
     Unknown,
 }
 
-/// Decides whether a majority confirms or outvotes this member's hash `own`. `digests` are those of the voters, including this member's if
-/// it is a voter.
+/// Decides whether a majority of the voters agrees with this member's hash `own`, or agrees on a different hash. `digests` are the voters'
+/// hashes, including this member's if it is a voter, and `voters` is the total number of voters.
 fn decide(own: Digest, digests: &[Digest], voters: usize) -> Outcome {
     let has_majority =
         |digest: &Digest| 2 * digests.iter().filter(|other| *other == digest).count() > voters;
@@ -78,7 +78,8 @@ pub struct HashCheck {
 }
 
 impl HashCheck {
-    /// Runs the comparisons of hashes. Never returns.
+    /// Compares this member's data hash with those of the voters, at its start and then every `interval`. If `interval` is `None`, no
+    /// comparisons are made. Never returns.
     pub async fn run(&self, interval: Option<Duration>) {
         let own = &self.prober.integrity;
         let Some(interval) = interval else {
@@ -113,8 +114,8 @@ impl HashCheck {
         }
     }
 
-    /// Returns once the set of responding voters has changed during a dispute about hashes. No member gets a copy of the data until the
-    /// dispute has ended.
+    /// Waits until the members' hashes disagree and the set of responding voters differs from `voters`, so that a new comparison may
+    /// resolve the disagreement. No member gets a copy of the data until it is resolved.
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;
@@ -187,7 +188,8 @@ impl HashCheck {
         query.ask(&connection, limits::HASH_TIMEOUT).await.ok()?
     }
 
-    /// Computes the digest at `revision` for another member, which had that revision when it had applied entry `index`.
+    /// Computes this member's digest at `revision`, in response to another member. That member was at `revision` after applying the log
+    /// entry `index`, so this first waits until the entry is applied here too.
     pub async fn respond(&self, index: u64, revision: i64) -> Result<Digest, Error> {
         let mut applied = self.applied.clone();
         let reached = timeout(
@@ -232,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_with_the_same_hash_outvotes_the_hash_of_a_member() {
+    fn member_is_outvoted_only_if_a_majority_of_voters_agree_on_a_different_hash() {
         let [own, other, third, later] = [(5, 1), (5, 2), (5, 3), (6, 4)]
             .map(|(compacted, hash)| Digest::Hash { compacted, hash });
         let fewer = Digest::FewerRevisions;

@@ -1,4 +1,5 @@
-//! What a running member knows about its own data and identity: whether it may vote, and when it must stop.
+//! Tracks what a running member knows about the integrity of its own data and identity. That determines whether it may vote, and when it
+//! must stop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,9 +34,10 @@ pub struct Integrity {
     pub hash_mismatch: AtomicBool,
     /// The damage in the state with which the member keeps running until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
-    /// An entry that was committed when a leader found that this member's data had been rolled back.
+    /// The last entry that was committed when a leader found that this member's data had been rolled back. This member supports no
+    /// candidate for leader whose log ends before that entry.
     known_committed: Mutex<Option<LogId>>,
-    /// Whether the first comparison of hashes has finished without stopping the member.
+    /// Whether the first comparison of this member's data hash with those of the other members has finished without stopping this member.
     pub verified: watch::Sender<bool>,
     /// The reason why the member must stop, once there is one.
     pub ending: watch::Sender<Option<String>>,
@@ -68,13 +70,13 @@ impl Integrity {
             && self.disk.hung().is_none()
     }
 
-    /// Returns whether a member whose log ends at `last` may become the leader. Raft compares that log with this member's own, which proves
-    /// too little after this member's data was rolled back.
+    /// Returns whether a member whose log ends at `last` may become the leader: its log must reach the last entry that is known to be
+    /// committed. Raft only compares that log with this member's own, which is not enough after this member's data was rolled back.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         last >= *self.known_committed.lock()
     }
 
-    /// Records that a leader has found that this member lost entries, and is sending them again.
+    /// Records that this member has lost log entries. The leader has detected the loss, and is sending the entries again.
     pub async fn note_reversion(&self, cause: String, committed: Option<LogId>) {
         let last = self.log.last();
         let is_news = {
@@ -145,7 +147,7 @@ impl Integrity {
         }
     }
 
-    /// Records a repair that replaced no data.
+    /// Records a repair that did not replace any of the member's data, such as recreating a deleted file. `cause` describes what happened.
     pub async fn record(&self, cause: String) {
         let repairs = self.repairs.clone();
         if let Ok(Err(error)) = spawn_blocking(move || repairs.record_local(&cause)).await {

@@ -81,7 +81,8 @@ fn own_urls(config: &Config) -> Option<Vec<String>> {
     config.peer_urls_may_change.then_some(urls)
 }
 
-/// Publishes this member's name, its client URLs, and the incarnation that distinguishes its data from other data under the same id.
+/// Publishes this member's name, its client URLs and its incarnation to the cluster. The incarnation distinguishes this member's data
+/// directory from any other that was used under the same member id.
 pub async fn publish(
     raft: &Raft,
     peers: &Arc<Peers>,

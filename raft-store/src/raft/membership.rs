@@ -1,4 +1,5 @@
-//! Membership changes: which changes are allowed when, as in etcd. Pure: it takes facts and returns a change for Raft.
+//! Decides when a membership change is allowed, by etcd's rules. It does no I/O: it takes the cluster's state and returns a change for
+//! Raft.
 //!
 //! A member that is added as a voter starts as a learner, and the leader promotes it once it has caught up. So an added member that never
 //! starts does not count towards the quorum.
@@ -178,7 +179,7 @@ pub fn check_urls(urls: &[String]) -> Result<Vec<String>, Error> {
     Ok(urls)
 }
 
-/// The learner that the leader should promote next: added as a voter, and caught up.
+/// Returns the learner that the leader should promote next: one that was added in order to become a voter, and that has caught up.
 pub fn next_promotion(membership: &Membership, facts: &Facts) -> Option<u64> {
     let waits = |(id, info): &(&u64, &MemberInfo)| {
         info.becomes_voter

@@ -1,4 +1,4 @@
-//! openraft's calls to other members, over their links.
+//! Implements openraft's network interface, by sending its calls to the other members over the peer connections.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ struct CallerAndTarget {
 }
 
 impl CallerAndTarget {
-    /// Converts the vote in the target's response, to a request that the caller made in `term`, into the vote to pass to Raft.
+    /// Converts the `vote` in the target member's response into the vote to pass to Raft. `term` is the term in which the calling member
+    /// sent its request.
     fn vote(self, vote: Vote, term: u64) -> Vote {
         reported_vote(vote, self.from, term, self.to)
     }

@@ -52,7 +52,7 @@ use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// The storage whose ownership passes to Raft.
+/// The log and the state machine of a member, which are handed over to Raft when it starts.
 pub struct Storage {
     pub log: LogStorage,
     pub state_machine: StateMachine,
@@ -94,7 +94,7 @@ pub struct Node {
     pub runtime: Handle,
     /// Whether this member has published its name and addresses to the other members.
     pub published: watch::Receiver<bool>,
-    /// Why the member ended by itself.
+    /// Receives the reason why the member has stopped on its own. The value is `None` until that happens.
     pub ended: watch::Receiver<Option<String>>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     thread: Mutex<Option<Background>>,
@@ -204,7 +204,8 @@ async fn run(
     why
 }
 
-/// Returns the reason why Raft has stopped. If damaged data stopped it, the next start repairs the member.
+/// Returns the reason why Raft has stopped. If damaged data was the cause, this also arranges that the member is repaired at its next
+/// start.
 fn why_stopped(raft: &Raft, integrity: &Integrity, view: &ArcSwap<Applied>) -> String {
     let Err(error) = raft.metrics().borrow_watched().running_state.clone() else {
         return "Raft has stopped".to_owned();
@@ -407,8 +408,8 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     raft.map_err(|error| failed(error.to_string()))
 }
 
-/// Bootstraps the cluster if this is an initial member. The only voter of an existing cluster takes the lead without waiting for an
-/// election timeout.
+/// Initializes a new cluster if this member is one of its `founders`. If this member is the only voter of an existing cluster, it becomes
+/// the leader at once, without waiting for an election timeout.
 async fn take_lead(
     raft: &Raft,
     peers: &Peers,

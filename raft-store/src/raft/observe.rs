@@ -60,7 +60,7 @@ fn set_members(raft: &Raft, peers: &Peers, removed: &watch::Receiver<BTreeSet<u6
     peers.set_members(metrics.membership_config.membership(), removed);
 }
 
-/// Keeps the peers' addresses in line with the membership, from the moment that a change is in the log.
+/// Updates the addresses in `peers` whenever the Raft membership changes. A change takes effect as soon as it is in the log.
 pub async fn watch_members(
     raft: &Raft,
     peers: &Peers,
@@ -124,7 +124,8 @@ fn look(metrics: &ServerMetrics, applied_term: &mut watch::Receiver<u64>) -> (Le
     (now, others)
 }
 
-/// Returns, for the leader of other voters, whether a quorum has answered within `limit`, counted from no earlier than `since`.
+/// Returns whether a quorum has answered this leader within the last `limit`. The time is counted from the last acknowledgement by a
+/// quorum, or from `since` if that is later. It is meant for a leader that is not the only voter.
 fn contact(raft: &Raft, since: Instant, limit: Duration) -> Contact {
     let metrics = raft.data_metrics();
     let acked = metrics.borrow_watched().last_quorum_acked;

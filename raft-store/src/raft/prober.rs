@@ -1,5 +1,5 @@
-//! Every member probes every other once a second. That measures round trips, gives each member the health of all, and lets it
-//! remember how much of the log the others have.
+//! Probes every other member once a second. The probes measure round-trip times, and tell this member the health of the other members and
+//! how much of the log each has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ struct Probed {
     report: Report,
     /// The highest durable index that the member has reported.
     durable: Durable,
-    /// A committed index that the member has not applied, and the time since which that is known.
+    /// A committed log index that the probed member has not applied yet, and the time at which that was first observed.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
     /// The cluster's commit index at the last probe, if the member responded to it.
@@ -209,7 +209,8 @@ impl Prober {
         Prospect::among(healthy.count(), voters.len())
     }
 
-    /// Whether any member that responds has found hashes that differ, without a majority for one of them.
+    /// Returns whether this member, or any member that responds, has found that the members' state hashes differ and that no hash has a
+    /// majority.
     pub fn hashes_are_disputed(&self) -> bool {
         let members = self.members.lock();
         self.integrity.hash_mismatch.load(Ordering::Relaxed)
@@ -218,7 +219,7 @@ impl Prober {
                 .any(|member| member.responds && member.report.hash_mismatch)
     }
 
-    /// The members that have reported a state which they cannot read completely.
+    /// Returns the ids of the members that have reported that part of their stored state is unreadable.
     pub fn damaged(&self) -> Vec<u64> {
         let members = self.members.lock();
         let damaged = members.iter().filter(|(_, member)| member.report.damaged);

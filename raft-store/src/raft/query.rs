@@ -1,9 +1,10 @@
 //! The queries that members send each other about their health and their data.
 //!
-//! A query is the body of a `Members` call. Version 0.3 ignores that body and lists its members, which shows its version; an unknown kind
-//! of call would end the connection.
+//! A query is sent as the body of a `Members` call, because an unknown kind of call would make a member of version 0.3 close the
+//! connection. Such a member ignores the body and responds with its member list, which reveals its version.
 //!
-//! A field that a later version adds must be optional: a response that does not parse counts as that of 0.3, and is not verified.
+//! A field that a later version adds must be optional: a response that does not parse is taken to come from version 0.3, and is not
+//! verified.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ pub enum Query {
     Report,
     /// Requests a [`LogSummary`].
     Log,
-    /// Requests the hash at `revision`, which the caller had when it had applied entry `index`.
+    /// Requests the hash of the key-value state at `revision`. That is the revision that the caller was at when it had applied log entry
+    /// `index`.
     Hash {
         index: u64,
         revision: i64,
@@ -40,18 +42,19 @@ pub enum Query {
     },
 }
 
-/// A leader's order that lets a waiting member begin its repair. A majority without that member has just confirmed the leader.
+/// A leader's order that lets a waiting member begin its repair. The leader sends it only after a majority that excludes this member has
+/// just confirmed its leadership.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RepairOrder {
     pub vote: Vote,
-    /// The leader's last entry. No entry that the member acknowledged, and that is still valid, comes after it.
+    /// The id of the leader's last log entry. Every entry that the member has acknowledged and that is still valid is at or before it.
     pub goal: Option<LogId>,
     /// Whether the member's old data holds an entry that contradicts the leader's history.
     #[serde(default)]
     pub diverged: bool,
 }
 
-/// The response to a probe. It needs neither the disk nor Raft's core.
+/// A member's response to a probe. Building it needs neither disk access nor the Raft core task.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// The id of the responding process, chosen at random at each start.
@@ -76,7 +79,7 @@ pub struct Report {
     pub caller_urls: Option<(LogId, Vec<String>)>,
 }
 
-/// An index that a member's log cannot fall below, until its next repair.
+/// A log index that a member has stored durably. The member's log cannot end below this index until the member is repaired again.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Durable {
     pub repair_number: u64,

@@ -70,8 +70,9 @@ impl Reconfigure {
         matches!(step, Step::RemoveVoters(ids) if ids.contains(&self.member))
     }
 
-    /// Transfers leadership from a leader that is to be removed, so that its successor makes the change and writes need not wait for an
-    /// election timeout.
+    /// Transfers leadership away from this leader, which is about to be removed. Its successor then makes the membership change, so that
+    /// writes need not wait for an election timeout. Returns the error for the request, which is `NotLeader` with the successor if the
+    /// transfer has started.
     async fn hand_over(&self, raft: &Raft, membership: &Membership, facts: &Facts) -> Error {
         let Some(target) = best_successor(membership, facts) else {
             return Error::Unhealthy;
@@ -143,7 +144,7 @@ impl Reconfigure {
     }
 }
 
-/// Whether a voter still counts as active, although it has acknowledged no heartbeat from after `since`.
+/// Returns whether any voter still counts as active although it has not acknowledged a heartbeat sent after `since`.
 fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts, since: Instant) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -172,7 +173,8 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     Ok(())
 }
 
-/// The most up-to-date voter among those heard from recently; never a witness.
+/// Returns the best member to transfer the leadership to: the voter with the most up-to-date log among those that have responded recently.
+/// A witness is never chosen.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
     let able =
         |id: &u64| *id != facts.leader && facts.active.contains(id) && !is_witness(membership, *id);

@@ -1,7 +1,8 @@
-//! Ensures that each member is exactly one process: the one at the member's registered address (ADR 0096).
+//! Ensures that only one process acts as each member: the process at the member's registered address (ADR 0096).
 //!
-//! Votes and entries are only ever sent to that address. A process elsewhere is either a copy or the member after a move. It does not stand
-//! for election, and gets the address changed only if nothing responds at the old one.
+//! Votes and log entries are only ever sent to that address. A process at another address is either a copy of the member, or the member
+//! itself after a move. Such a process does not stand for election. It has the registered address changed to its own only if nothing
+//! responds at the old address.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -19,14 +20,14 @@ use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Returns whether the voters can form a majority without one of them. If they cannot, two copies of a member cannot form two majorities
-/// either.
+/// Returns whether a majority is still possible when one voter is missing, that is, whether there are at least three voters. With fewer,
+/// every majority includes all voters, so two copies of one member cannot form two separate majorities.
 pub fn has_spare_voter(raft: &Raft) -> bool {
     raft.voter_ids().count() > 2
 }
 
-/// Returns whether the other members have yet to commit this member's new address. They commit it without this member, because its former
-/// process may still be voting where the leader cannot see it.
+/// Returns whether the other members have yet to commit this member's new address. They must commit it without this member's vote, because
+/// this member's former process may still be voting somewhere that the leader cannot see.
 pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     let metrics = raft.server_metrics().borrow_watched().clone();
     let urls = |members: &StoredMembership| {
@@ -39,7 +40,7 @@ pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     has_spare_voter(raft) && committed.is_some() && committed != urls(&metrics.membership_config)
 }
 
-/// Whether this process is not at the member's registered address.
+/// Returns whether this process has other peer URLs than those that the cluster has registered for its member.
 fn is_displaced(prober: &Prober) -> bool {
     let own = &prober.integrity;
     own.may_move
@@ -48,7 +49,8 @@ fn is_displaced(prober: &Prober) -> bool {
             .is_some_and(|urls| urls != own.peer_urls)
 }
 
-/// Whether this process takes no part in Raft until a majority of the others has registered its address.
+/// Returns whether this member runs at a new address, and must stay out of Raft until a majority of the other members has registered that
+/// address.
 pub fn awaits_move(prober: &Prober) -> bool {
     is_displaced(prober) && has_spare_voter(&prober.raft)
 }
@@ -110,8 +112,8 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     Ok(())
 }
 
-/// While no leader calls this process, finds out whether it is a copy of the member, in which case it stops, or the member after a move.
-/// Never returns.
+/// Whenever this member knows no leader, checks why no leader contacts it. If this process is a copy of the member, the process stops. If
+/// it is the member itself after a move to another address, it keeps running. Never returns.
 pub async fn keep_address(
     prober: &Prober,
     publish: &Change,
@@ -152,8 +154,8 @@ async fn is_copy(prober: &Prober, publish: &Change) -> bool {
     is_displaced(prober) && move_is_rejected(peers, members, publish).await
 }
 
-/// Asks the other `members` to register this process's address, which the leader among them does. Returns whether one of them
-/// still reaches another process at the old address.
+/// Asks the other `members` to register this process's new peer address, which only the leader among them can do. Returns whether the move
+/// is rejected because one of them still reaches another process at this member's old address.
 pub async fn move_is_rejected(peers: &Peers, mut members: Vec<u64>, publish: &Change) -> bool {
     let body = serde_json::to_vec(publish).expect("a change is JSON");
     members.retain(|id| *id != peers.me.member);

@@ -76,7 +76,7 @@ pub struct PeerService {
     pub failover: Arc<Failover>,
     pub incoming: Incoming,
     pub disk: Arc<Disk>,
-    /// Updated when a leader is heard from.
+    /// The time at which this member last received a message from a leader.
     pub heard: watch::Sender<Instant>,
 }
 
@@ -227,8 +227,8 @@ impl PeerService {
         json(&index)
     }
 
-    /// Stops this member rather than let a leader replace entries that it has applied. A leader of version 0.3 does not check for that
-    /// itself.
+    /// Stops this member if the leader's request would replace log entries that the member has already applied. A leader that runs Xebec
+    /// 0.3 does not make this check itself.
     fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Error> {
         let committed = {
             let metrics = self.raft.metrics();
@@ -314,7 +314,8 @@ struct Sequences {
 }
 
 impl Accepted {
-    /// Records a batch, and returns whether it is new in this term.
+    /// Records that the batch of proposals identified by `origin` was received in `term`. Returns false if the batch was already accepted
+    /// in this term, or if its sender's batches were already accepted in a later term.
     fn note(&self, term: u64, origin: Origin) -> bool {
         let mut accepted = self.0.lock();
         // Earlier runs of a member send nothing more.
@@ -343,7 +344,7 @@ impl Accepted {
     }
 }
 
-/// Hash of the keys and history that `view` shows at `revision` (0 = newest).
+/// Computes the hash of the keys and their history in `view` at `revision`. A `revision` of 0 means the newest revision.
 pub async fn hash_kv(view: Arc<Applied>, revision: i64) -> Result<HashKvResponse, Error> {
     let hash = spawn_blocking(move || hash::hash_kv(&view.snapshot, view.horizon, revision)).await;
     Ok(hash.map_err(|_| Error::Stopped)??)

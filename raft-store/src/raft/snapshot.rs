@@ -19,14 +19,15 @@ use crate::snapshot::{Header, Received, Source};
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, StateSnapshot>;
 
-/// The whole state at one log id.
+/// A snapshot of the whole state machine at one Raft log id.
 #[derive(Debug)]
 pub enum StateSnapshot {
     /// This member's own state: a pinned view that is streamed on request.
     Own(Arc<Source>),
     /// Another member's state: a received file that has been verified.
     Received(Received),
-    /// A state that is durable on this member but not pinned, so there is nothing to send.
+    /// A state that is durable on this member, but of which no view is held open. It therefore has no data that could be sent to another
+    /// member.
     Durable,
 }
 

@@ -1,4 +1,5 @@
-//! The state machine as openraft drives it: entries in; one write batch, one view, events and responses out.
+//! Implements openraft's state machine interface. Applying a group of log entries produces one write batch, one new view for readers, the
+//! watch events, and the responses.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,10 +50,10 @@ pub struct Applied {
     pub snapshot: Snapshot,
 }
 
-/// Where apply publishes its results.
+/// The shared state and channels to which the state machine publishes the results of applying entries.
 pub struct Outputs {
     pub view: Arc<ArcSwap<Applied>>,
-    /// The row cache of the view. Its lock is held while the view is replaced.
+    /// The cache of rows for the current read view of the state. Its lock is held while that view is replaced.
     pub rows: Arc<Mutex<Rows>>,
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
@@ -66,9 +67,9 @@ pub struct Outputs {
     pub term: watch::Sender<u64>,
     /// The index of the newest applied entry.
     pub index: watch::Sender<u64>,
-    /// Members that were removed permanently.
+    /// Publishes the ids of the members that were permanently removed from the cluster.
     pub removed: watch::Sender<BTreeSet<u64>>,
-    /// The compaction floor, published when it moves.
+    /// The channel that publishes the compacted revision whenever it changes.
     pub compacted: watch::Sender<i64>,
 }
 
@@ -81,7 +82,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
-    /// Whether anything has been applied since the start, so that the view shows the current state.
+    /// Whether anything has been applied since the member started, which means that the readers' view shows the current state.
     runs: bool,
     outputs: Outputs,
     metrics: Metrics,
@@ -210,7 +211,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Publishes what was written: first the view, then events, then the responses.
+    /// Makes applied entries visible. It first updates the read view, then sends the watch events, and then sends the responses to the
+    /// clients.
     fn publish(
         &mut self,
         applied: LogId,
@@ -271,7 +273,7 @@ pub fn load_removed(view: &dyn Read) -> Result<BTreeSet<u64>, EngineError> {
     })
 }
 
-/// The last entry that the state holds, and the members that the cluster has.
+/// Reads the id of the last log entry that was applied to the state, and the cluster's stored membership.
 pub fn load_applied(view: &dyn Read) -> Result<(Option<LogId>, StoredMembership), EngineError> {
     let damaged = || EngineError::damaged(Family::Meta);
     let applied = match view.get(Family::Meta, APPLIED)? {
@@ -393,8 +395,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl StateMachine {
-    /// Installs a received snapshot: built beside the current state, then switched to by one renamed file. Readers
-    /// and watchers keep the view that they have; the next one that they load is of the new state.
+    /// Installs a received snapshot. The new state is built beside the current one, and becomes current through the rename of one file.
+    /// Readers and watchers keep the view that they already have, and see the new state when they next load a view.
     async fn install(&mut self, meta: &SnapshotMeta, received: Received) -> Result<(), io::Error> {
         let to = self.data_dir.next_state()?;
         let cache = self.engine.block_cache_bytes();

@@ -20,9 +20,10 @@ type LeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 pub enum Verdict {
     /// The batch is committed.
     Accepted,
-    /// The batch is in no log and never will be.
+    /// The batch was rejected: it was not appended to any member's log, and never will be.
     Refused,
-    /// The batch may be in a log. If an entry of a later term is applied before it, that proves that it is lost.
+    /// The outcome is unknown, because the batch may be in some member's log. If an entry of a later term is applied before the batch is,
+    /// the batch is certainly lost.
     Unknown,
 }
 

@@ -1,5 +1,5 @@
-//! The log ids on both sides of the latest changes of term, kept in the state. They outlast a purge of the log, so a leader can still
-//! tell whether a member that returns late holds another history (ADR 0095).
+//! Records, in the state, the log ids just before and just after each recent change of term. They outlast a purge of the log, so a leader
+//! can still tell whether a member that returns after a long absence has a diverging history (ADR 0095).
 
 use super::types::{LogId, log_id};
 use crate::codec::{Reader, put_u64};
@@ -9,7 +9,8 @@ const ROW: &[u8] = b"raft-term-changes";
 /// The number of log ids that are kept, two for each change of term.
 const IDS_KEPT: usize = 512;
 
-/// The log ids on both sides of the latest changes of term, oldest first. Changes that version 0.4 applied are missing.
+/// For each of the most recent changes of the Raft term, the log ids of the entries just before and just after it, oldest first. Term
+/// changes that were applied by Xebec 0.4 are not recorded.
 #[derive(Debug, Default)]
 pub struct TermChanges(pub Vec<LogId>);
 
@@ -27,7 +28,7 @@ impl TermChanges {
         Ok(Self(ids))
     }
 
-    /// Records `entry` and the entry before it, if their terms differ.
+    /// Records the log ids `previous` and `entry` in `writes` if their terms differ, which marks a change of term in the log.
     pub fn note(&mut self, previous: Option<LogId>, entry: LogId, writes: &mut WriteSet) {
         let Some(previous) = previous.filter(|id| id.leader_id.term != entry.leader_id.term) else {
             return;

@@ -60,7 +60,7 @@ impl MemberInfo {
     }
 }
 
-/// A batch of commands on its way through the log: shared, never copied.
+/// A batch of commands that is proposed to the Raft log. Clones share the batch, so it is never copied.
 #[derive(Clone, Debug)]
 pub struct Proposal(Arc<Shared>);
 

@@ -125,7 +125,7 @@ struct Call<'a> {
     connection: &'a Connection,
     member: u64,
     vote: Vote,
-    /// Whether the decision about the member differs from the previous one.
+    /// Whether the leader's verdict on the member in this verification differs from its previous verdict.
     is_news: bool,
 }
 

@@ -50,7 +50,8 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
     }
 }
 
-/// Writes deleted log segments back. A member whose log has lost entries stops, because its acknowledgements no longer hold.
+/// Recreates any deleted Raft log segments from the files that are still open. If the log has lost entries, the member stops, because it no
+/// longer has entries that it has acknowledged.
 async fn check_log(prober: &Prober) {
     const WRITTEN_BACK: &str =
         "files of the Raft log (*.log) were deleted, and were written back from the open files";
@@ -82,7 +83,8 @@ async fn check_log(prober: &Prober) {
     }
 }
 
-/// Flushes the state after a membership change. A start without the log then sees that there was a log, and which members can repair it.
+/// Flushes the state to disk after a membership change. If the log is then lost, the next start can tell from the state that a log existed,
+/// and which members can repair this one.
 async fn flush_members(prober: &Prober) {
     let is_due = {
         let metrics = prober.raft.metrics();

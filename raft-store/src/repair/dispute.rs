@@ -1,7 +1,8 @@
-//! The file that records a dispute about hashes, so that a restart gives no member a copy of the data before the next comparison.
+//! The file that records that the members' data hashes differ and that no majority has confirmed this member's data. Because of it, even
+//! after a restart no member is given a copy of this data before the next comparison of hashes.
 //!
-//! It is stored in the folder of the disputed state, so a repair removes it. Older versions would refuse it in the
-//! data directory itself. It holds the member's id, because a reset gives the state to another member.
+//! The file is stored in the folder of the disputed state, so a repair removes it. Older versions would reject it in the data directory
+//! itself. It holds the member's ID, because a reset gives the state to another member.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -9,13 +10,14 @@ use std::{fs, io};
 use super::Repairs;
 
 impl Repairs {
-    /// Whether an earlier process found that hashes differ, and no majority has confirmed the data since. Blocks.
+    /// Returns whether an earlier run of this member found that its data hash differs from another member's, and no majority has confirmed
+    /// its data since. It does blocking file I/O.
     pub fn has_dispute(&self) -> bool {
         let recorded = fs::read(self.dispute_file()).unwrap_or_default();
         serde_json::from_slice(&recorded).ok() == Some(self.data_dir.identity.member_id)
     }
 
-    /// Records that a dispute has begun or ended. Blocks.
+    /// Records on disk that a dispute, in which the members' hashes of the data disagree, has begun or ended. It blocks on file I/O.
     pub fn record_dispute(&self, is_disputed: bool) -> io::Result<()> {
         let (file, member) = (self.dispute_file(), self.data_dir.identity.member_id);
         if is_disputed {

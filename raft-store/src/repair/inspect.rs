@@ -1,4 +1,4 @@
-//! The check of a data directory that starts, resets and restores share. It writes nothing.
+//! Inspects a data directory for damage, without writing anything. A member's start, a reset and a restore all use this check.
 
 use super::policy::Verdict;
 use super::{Defect, read_marker};
@@ -18,12 +18,12 @@ pub struct Inspection {
     pub verdict: Verdict,
     /// The membership in the flushed state, or `None` if the state cannot be read or has applied nothing.
     pub members: Option<Membership>,
-    /// The history that can still be read, for the leader to compare with its own.
+    /// A summary of the member's Raft history that is still readable, for the leader to compare with its own.
     pub summary: LogSummary,
 }
 
-/// Reads the whole log and the state's own records. Damage is reported in the result, and only other causes make this fail. This call
-/// blocks.
+/// Checks a member's data by reading its whole log and the metadata records of its state. Damaged data is reported in the result, and only
+/// other problems are returned as errors. This call blocks.
 pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
     let (flushed, state_damage) = match read_state(data_dir) {
         Ok(flushed) => (flushed, None),

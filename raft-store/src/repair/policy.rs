@@ -1,7 +1,8 @@
-//! The decisions of self-repair (ADR 0095): what a member does about its own data, and what a leader does about a member's data. Pure.
+//! The decisions of self-repair (ADR 0095): what a member does about its own data, and what a leader does about a member's data. This
+//! module does no I/O.
 //!
-//! Two rules shape them. First, no acknowledged write that a disk still holds is dropped without a persistent alarm. Second, no safeguard
-//! stops a cluster that plain Raft would keep running, unless continuing would break the first rule.
+//! The decisions follow two rules. First, an acknowledged write that is still on some disk is never dropped without raising a persistent
+//! alarm. Second, no safeguard stops a cluster that plain Raft would keep running, unless continuing would break the first rule.
 
 use crate::damage::Damage;
 use crate::planted::{Bug, planted};
@@ -11,12 +12,12 @@ use crate::raft::Finding;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Whole,
-    /// A part of the state could not be read, but the log is whole. The member's vote is valid, and checksums keep the part from
-    /// being served.
+    /// A block of the member's state could not be read, but its log is intact. The member may still vote, and checksums prevent the damaged
+    /// block from being served.
     BadBlock(String),
     /// The member may have lost what it acknowledged, or cannot apply its log.
     Unusable(Damage),
-    /// The data is not the cluster's, or a repair has replaced only a part of it.
+    /// The member's data differs from the cluster's, or a repair has replaced only a part of it.
     Wrong(String),
 }
 
@@ -41,7 +42,8 @@ pub enum Prospect {
 }
 
 impl Prospect {
-    /// Returns the prospect of a repair. `healthy_others` counts the healthy voters except this member, and `voters` counts all voters.
+    /// Returns whether a repair of this member is possible now or only later. It is possible now if the other healthy voters are a
+    /// majority. `healthy_others` counts the healthy voters except this member, and `voters` counts all voters.
     pub fn among(healthy_others: usize, voters: usize) -> Self {
         if 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
             Self::Now
@@ -86,9 +88,10 @@ pub enum Admission {
     Replicate,
     /// The leader tells the member which entries it has lost, and then replicates to it.
     CatchUp(Finding),
-    /// The leader makes the member stop for a repair, once a majority has confirmed the leader.
+    /// The leader tells the member to stop so that its data can be repaired, but only after a majority has confirmed that it is still the
+    /// leader.
     Stop(Finding),
-    /// The leader lets the member's repair begin, once a majority has confirmed the leader.
+    /// The leader lets the member's repair begin, once a majority has confirmed that it is still the leader.
     Repair {
         diverged: bool,
     },
@@ -96,7 +99,8 @@ pub enum Admission {
     Withhold,
 }
 
-/// Decides what a leader does with a member. `is_disputed` means that hashes differ, and no majority shows which is right.
+/// Decides how a leader treats a follower: whether it replicates to it, lets it catch up, has it repaired, stops it, or withholds data from
+/// it. `is_disputed` means that the members' data hashes differ, and no majority shows which hash is right.
 pub fn admit(follower: Follower, is_disputed: bool) -> Admission {
     let diverged = matches!(follower.finding, Some(Finding::Diverged { .. }));
     match follower.finding {
@@ -114,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_stops_voting_only_if_its_vote_is_invalid_or_a_repair_is_possible() {
+    fn member_stops_voting_only_if_its_data_is_unusable_or_a_repair_is_possible() {
         let unusable = Verdict::Unusable(Damage::State(String::new()));
         for (verdict, never_later_now) in [
             (Verdict::Whole, [Run, Run, Run]),

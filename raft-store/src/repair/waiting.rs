@@ -1,5 +1,5 @@
-//! The waiting state of a member with wrong data, before its repair. The member runs no Raft, so it cannot vote, and it leaves its data as
-//! it is. It listens until a leader with a healthy majority finds it.
+//! The state in which a member with bad data waits for its repair. The member does not run Raft, so it cannot vote, and it leaves its data
+//! unchanged. It listens for peers until a leader with a healthy majority contacts it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 pub enum Contact {
     Nobody,
     Member,
-    /// A leader of version 0.3 or older, which cannot repair.
+    /// The caller is a leader that runs version 0.3 or older, and therefore cannot repair this member.
     OldLeader,
 }
 
 struct Waiting {
     report: Report,
     summary: LogSummary,
-    /// The time after which a vote that the member granted and has forgotten can no longer elect anyone.
+    /// The time after which any vote that this member granted before it lost its data is too old to elect a leader.
     votes_expire: Instant,
     contact: Mutex<Contact>,
     orders: mpsc::Sender<RepairOrder>,

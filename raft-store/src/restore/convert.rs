@@ -45,7 +45,8 @@ pub fn downgrade_data(path: &Path) -> Result<bool, RestoreError> {
     Ok(true)
 }
 
-/// Builds the next state and the next log without references and compression. Returns the state's users and roles.
+/// Writes converted copies of the state database and the log, which are to replace the current ones. In the copies, references are expanded
+/// to the values that they point to, and nothing is compressed. Returns the users and roles in the state.
 fn expand(data_dir: &DataDir, log: &Offline) -> Result<AuthRows, RestoreError> {
     let failed = unwritable(data_dir.path());
     let state = data_dir.next_state().map_err(&failed)?;

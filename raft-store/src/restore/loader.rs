@@ -1,4 +1,5 @@
-//! Creates a new cluster from the history of another store, which the caller reads. This module must not know that store's formats.
+//! Creates a new cluster from the change history of another store. The caller reads that history and passes it in, because this module must
+//! not know the other store's formats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::mvcc::txn::{move_lease, write_change};
 use crate::raft::{LogId, log_id};
 use crate::{EventKind, KeyValue, limits};
 
-/// Loads the state of a member that is being created.
+/// Writes the initial state of a store member that is being created by a restore.
 pub struct Loader {
     engine: Engine,
     mvcc: Mvcc,

@@ -26,7 +26,7 @@ use crate::{KeyRange, KeyValue, Member, OpenError, PutRequest, RangeRequest, lim
 /// The key of the row that holds the [`Predecessor`].
 const PREDECESSOR: &[u8] = b"predecessor";
 
-/// The cluster whose data a restore or a forced new cluster began with.
+/// The previous cluster, from whose data this cluster was created by a restore or by forcing a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub cluster_id: u64,
@@ -168,7 +168,8 @@ impl StoppedMember {
         list_members(&self.membership)
     }
 
-    /// Returns this member, without a name and URLs if it was removed.
+    /// Returns this member's own entry in the member list. If the member was removed from the cluster, it returns a default `Member`,
+    /// without a name or URLs.
     pub fn own(&self) -> Member {
         let id = self.data_dir.identity.member_id;
         let own = self.members().into_iter().find(|member| member.id == id);
@@ -278,7 +279,8 @@ pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
     force_new_cluster_accepting_loss(path)
 }
 
-/// Works like [`force_new_cluster`], but uses whatever can be read of damaged or wrong data.
+/// Works like [`force_new_cluster`], but does not reject damaged or incorrect data, and uses whatever can be read of it. Returns whether
+/// anything changed.
 pub fn force_new_cluster_accepting_loss(path: &Path) -> Result<bool, RestoreError> {
     let stopped = StoppedMember::open_accepting_loss(path)?;
     let (own, members) = (stopped.own(), stopped.members());

@@ -83,7 +83,7 @@ pub fn read(
     Ok(summary)
 }
 
-/// The blocks of a file, in order.
+/// A reader that returns the blocks of a snapshot file in order.
 struct Blocks {
     path: PathBuf,
     file: BufReader<File>,
@@ -157,8 +157,8 @@ impl Blocks {
         }
     }
 
-    /// Returns whether the file is a bbolt database, whose first page has bbolt's magic number at offset 16. Eight bytes of the file must
-    /// have been read.
+    /// Returns whether the file is a bbolt database, whose first page has bbolt's magic number at offset 16. The caller must already have
+    /// read exactly the first eight bytes of the file.
     fn is_bbolt(&mut self) -> bool {
         let mut rest = [0; 12];
         self.fill(&mut rest).is_ok() && rest[8..] == BBOLT_MAGIC.to_le_bytes()

@@ -14,7 +14,8 @@ use crate::raft::StoredMembership;
 pub const MAGIC: [u8; 8] = *b"XBCSNAP\n";
 /// The snapshot format version of a store that never had users or roles.
 pub const FORMAT: u32 = 1;
-/// The size of a block header: the kind, the payload's length, and a checksum of both and of the payload, each four bytes little-endian.
+/// The size of a block header in bytes. The header has three little-endian fields of four bytes each: the block's kind, the payload's
+/// length, and a checksum of the kind, the length and the payload.
 pub const BLOCK_HEADER: usize = 12;
 /// The size in bytes of the checksum at the end of a snapshot.
 pub const DIGEST: usize = 32;
@@ -80,7 +81,7 @@ pub fn put_header(out: &mut Vec<u8>, header: &Header) {
     put_block(out, HEADER, &json);
 }
 
-/// Rows of one family, gathered for a block.
+/// The rows of one column family that are collected for one block of a snapshot.
 #[derive(Debug)]
 pub struct Rows {
     payload: Vec<u8>,
@@ -128,7 +129,7 @@ pub fn put_end(out: &mut Vec<u8>, written: u64, totals: Totals) {
     put_block(out, END, &payload);
 }
 
-/// The header of a block: kind, length of the payload, checksum.
+/// Parses a block's header, and returns the block's kind, the length of its payload and its checksum.
 pub fn parse_block_header(raw: &[u8; BLOCK_HEADER]) -> (u32, u32, u32) {
     let word = |at: usize| u32::from_le_bytes(raw[at..at + 4].try_into().expect("four bytes"));
     (word(0), word(4), word(8))

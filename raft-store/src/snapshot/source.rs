@@ -175,7 +175,7 @@ fn send(to: &mpsc::Sender<Block>, block: Block) -> Result<(), ()> {
 pub struct SnapshotStream {
     /// The total length of the stream, in bytes.
     pub size: u64,
-    /// Revision of the state.
+    /// The store revision of the state in the snapshot.
     pub revision: i64,
     pub(crate) blocks: mpsc::Receiver<Block>,
 }

@@ -49,8 +49,8 @@ impl Store {
         }
     }
 
-    /// Releases a little of the reserved disk space to other programs whenever the disk is full, for `duration`. A program that frees space
-    /// may have to write first.
+    /// For the next `duration`, releases a little of the store's reserved disk space to other programs whenever the disk is full. This
+    /// helps because a program may have to write something before it can free space.
     pub fn share_reserve(&self, duration: Duration) {
         self.inner.disk.share_reserve(duration);
     }
@@ -85,7 +85,8 @@ impl Store {
         }
     }
 
-    /// Refuses a write for which there is no space; over the quota it raises this member's alarm, as etcd does.
+    /// Rejects a write for which there is no space. If the write would exceed the backend quota, it also raises this member's `NOSPACE`
+    /// alarm, as etcd does.
     pub(super) async fn check_space(&self, command: &Command) -> Result<(), Error> {
         if self.inner.view.load().alarms.check(command).is_err() {
             // Apply would refuse it; the log of a member without space need not hold it. The alarm may be off since.

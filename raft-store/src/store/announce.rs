@@ -1,5 +1,5 @@
-//! A member that joins, or waits for its repair, expects a call from the leader. No call comes if the member has moved, is a copy, or was
-//! removed, so it asks the other members about its status.
+//! Asks the other members about this member's status while it joins or waits for a repair. Such a member expects a call from the leader,
+//! but none comes if its address has changed, if it is a copy of another member, or if it was removed.
 
 use tokio::task::JoinHandle;
 
@@ -9,8 +9,8 @@ use crate::peer::{Peers, Rejection};
 use crate::raft::{Membership, Node, attributes, copy_message, move_is_rejected};
 use crate::{Bootstrap, OpenError, limits};
 
-/// Asks the other members about this member, and has its new address registered if it has moved. Returns only if this process can never be
-/// repaired.
+/// Keeps asking the other members about this member's status, and has its new peer URLs registered if they have changed. Returns only if
+/// this member can never be repaired, for example because it was removed from the cluster.
 pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &Peers) -> OpenError {
     let (config, me, urls) = (&startup.config, peers.me, known_urls(startup, members));
     let mut own = config.peer_urls.clone();
@@ -40,7 +40,8 @@ pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &P
     }
 }
 
-/// Stops a member that is removed before any leader has reached it. It has no membership list yet, so it would otherwise call nobody.
+/// Spawns a task that stops this member if it is removed from the cluster before any leader has contacted it. The task asks the known
+/// peers, because a member that has no membership list yet would otherwise contact nobody and never learn of its removal.
 pub fn watch_for_removal(startup: &Startup, node: &Node) -> JoinHandle<()> {
     let (network, urls) = (startup.network.clone(), known_urls(startup, None));
     let (peers, mut ended) = (node.peers.clone(), node.ended.clone());
@@ -62,8 +63,8 @@ pub fn watch_for_removal(startup: &Startup, node: &Node) -> JoinHandle<()> {
     })
 }
 
-/// Returns all URLs at which other members may be. It combines several sources, because the state may be unreadable and the others may be
-/// outdated.
+/// Returns all peer URLs at which other members may be reachable. It combines the stored membership with the URLs from the options and the
+/// bootstrap configuration, because the membership may be unreadable and the other sources may be outdated.
 fn known_urls(startup: &Startup, members: Option<&Membership>) -> Vec<String> {
     let mut urls = startup.options.known_peer_urls.clone();
     if let Some(members) = members {

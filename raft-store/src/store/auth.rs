@@ -1,4 +1,5 @@
-//! The store's public API for users and roles, which the etcd API layer uses: their rows, their tokens, and fencing by their version.
+//! The store's public API for users and roles, which the etcd API layer uses. It gives access to the stored rows of users and roles and to
+//! their tokens. It also rejects requests that were authorized against an outdated version of these rows.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -34,11 +35,12 @@ impl Store {
         }
     }
 
-    /// Replaces the auth rows. Before the first change, [`Self::members_without_auth`] must be empty.
+    /// Replaces the stored authentication data `old` with `rows`, and sets whether authentication is enabled. Before the first change,
+    /// [`Self::members_without_auth`] must be empty.
     ///
     /// # Errors
     ///
-    /// [`Error::Fenced`] if `old` is no longer the newest version.
+    /// Returns [`Error::Fenced`] if `old` is no longer the newest version.
     pub async fn replace_auth_rows(
         &self,
         old: &AuthRows,
@@ -56,7 +58,7 @@ impl Store {
             .map(drop)
     }
 
-    /// Returns the members that do not respond, or whose release could not apply a change of the auth rows.
+    /// Returns the other members that do not respond, or that run a release too old to apply changes of users and roles.
     pub async fn members_without_auth(&self) -> Result<Vec<Member>, Error> {
         let (peers, timeout) = (&self.inner.node.peers, self.inner.config.request_timeout());
         let mut others = self.members(true).await?;
@@ -101,8 +103,8 @@ impl Store {
         Ok(attached_keys(&self.inner.view.load().snapshot, id).map_err(Failure::from)?)
     }
 
-    /// Wraps a command with this handle's auth version. A store without auth rows leaves it unwrapped, so that it writes its log as
-    /// releases without auth do.
+    /// Wraps a command together with the version of the users and roles that authorized this handle's requests. If the store has never had
+    /// users or roles, the command is left unwrapped, so that the log is written as by releases without auth support.
     pub(super) fn with_auth_version(&self, command: Command) -> Command {
         match self.inner.view.load().auth.version {
             0 => command,

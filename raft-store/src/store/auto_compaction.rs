@@ -1,6 +1,6 @@
-//! Compaction by time or by number of revisions, as etcd's `--auto-compaction-mode` has it. Only the leader compacts.
+//! Compacts the history automatically, by age or by number of revisions, like etcd's `--auto-compaction-mode`. Only the leader compacts.
 //!
-//! What to compact is decided by a pure part that is given the time and the revision.
+//! The revision to compact to is decided by code that does no I/O, and is given the current time and revision.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3compactor`.
 
@@ -38,7 +38,8 @@ impl History {
         }
     }
 
-    /// Time between two compactions: the period itself, an hour at most.
+    /// Returns the interval between two compactions. For the periodic policy it is the retention period, but at most an hour. For the
+    /// revision policy it is a constant.
     fn interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(period) => period.min(Duration::from_secs(3600)),
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn long_periods_are_compacted_every_hour() {
+    fn periodic_compaction_runs_hourly_when_the_retention_is_longer_than_an_hour() {
         let start = Instant::now();
         let hours = |n: u64| start + Duration::from_secs(3600 * n);
         let mut history = History::new(AutoCompaction::Periodic(Duration::from_secs(3 * 3600)));

@@ -1,7 +1,9 @@
-//! The identity of a member without data: an initial member of a new cluster, or one that an existing cluster has added.
+//! Determines the member id and cluster id of a member without data. It is either an initial member of a new cluster, or one that an
+//! existing cluster has added.
 //!
-//! An initial member's id comes from its peer URLs and the cluster's token, the cluster's id from all initial members' ids: each
-//! computes the same, and other flags make another cluster. Ids of members that are added later are random.
+//! An initial member's id is derived from its peer URLs and the cluster's token, and the cluster's id from the ids of all initial members.
+//! So members with the same flags compute the same ids, and different flags give a different cluster. Members that are added later get
+//! random ids.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 

@@ -1,4 +1,4 @@
-//! Background compaction: watches the compaction floor and removes unreadable revisions in small steps.
+//! Background compaction: whenever the compaction revision advances, it removes the revisions that can no longer be read, in small steps.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::mvcc::rows::Rows;
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
-/// The amount of removed data that still takes disk space. Reclaiming it costs more than an idle cluster writes between two compactions.
+/// The amount of data that compactions have removed but that still takes disk space. It is not reclaimed after every compaction, because
+/// that would cost more than an idle cluster writes between two compactions.
 #[derive(Default)]
 struct Removed {
     /// The number of changes that the latest compaction removed.
@@ -141,7 +142,8 @@ fn clean_and_flush(
     })
 }
 
-/// Replaces the current view with a fresh view of the same state, if that state is still the newest.
+/// Replaces the readers' view of the applied state with one that uses a new engine snapshot of the same state. Does nothing if a newer
+/// batch has been written since the view was created.
 fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
     let old = view.load_full();
     let snapshot = Snapshot::take(old.snapshot.engine());

@@ -11,8 +11,8 @@ use crate::*;
 /// Another member's id and its hash response.
 type PeerHash = (u64, HashKvResponse);
 
-/// Returns the first member whose data certainly differs from the leader's. `mine` is the leader's hash, and `now` gives the revisions that
-/// the leader has reached since.
+/// Returns the id of the first member in `others` whose data certainly differs from the leader's. `mine` is the leader's hash. `now` holds
+/// the revisions that the leader has reached since it computed that hash.
 fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> Option<u64> {
     let differs = |(_, other): &&PeerHash| {
         let same_floor = other.compact_revision == mine.compact_revision;
@@ -24,11 +24,12 @@ fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> 
 }
 
 impl Store {
-    /// Compares this member with the others before it serves. Members that do not respond, or cannot compute the hash, are skipped.
+    /// Compares the hash of this member's history with those of the other members, before this member serves clients. Members that do not
+    /// respond, or cannot compute the hash, are skipped.
     ///
     /// # Errors
     ///
-    /// Another member holds a different history at the same revision, so one of the two is damaged.
+    /// Fails if another member has a different hash at the same revision, which means that one of the two is damaged.
     pub async fn check_against_others(&self) -> Result<(), Error> {
         let mine = self.hash_kv(0).await?;
         for (member, other) in self.others_hashes(mine.hash_revision).await {
@@ -44,7 +45,8 @@ impl Store {
         Ok(())
     }
 
-    /// Compares the members every `interval` while this one leads, until the store stops.
+    /// Compares the hashes of the members' data every `interval` while this member is the leader, in order to detect corruption. Returns
+    /// when the store stops.
     pub async fn watch_for_corruption(self, interval: Duration) {
         let mut leadership = self.leadership();
         let mut looks = tokio::time::interval(interval);
@@ -95,7 +97,7 @@ impl Store {
         Ok(found)
     }
 
-    /// The hashes of the members that can compute theirs at `revision`.
+    /// Asks the other members for the hash of their data at `revision`. Members that do not respond or cannot compute it are left out.
     async fn others_hashes(&self, revision: i64) -> Vec<PeerHash> {
         let peers = &self.inner.node.peers;
         let body = bytes::Bytes::copy_from_slice(&revision.to_le_bytes());

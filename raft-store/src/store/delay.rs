@@ -1,6 +1,7 @@
-//! Decides how long queued commands wait for a later one, with which they then share a log entry and its sync (ADR 0150). Pure.
+//! Decides how long queued commands wait for a later command, so that they can share one log entry and one disk sync with it (ADR 0150). It
+//! does no I/O.
 //!
-//! Only a command whose caller allows it waits, and it is acknowledged after its sync like any other.
+//! A command is delayed only if its caller allows that. Like any other command, it is acknowledged only after it has been synced.
 
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// Tracks whether delays save syncs. A client that sends one request at a time would only be slowed down by them.
+/// Tracks whether delaying commands, so that they share a disk sync with others, actually saves syncs. A client that sends one request at a
+/// time would only be slowed down by the delays.
 #[derive(Debug, Default)]
 pub struct Delays {
-    /// The number of consecutive commands that waited and were then proposed alone.
+    /// The number of consecutive commands that were delayed to share a log entry, but were then proposed without any other command.
     alone: u32,
     paused_until: Option<Instant>,
 }
@@ -23,7 +25,8 @@ impl Delays {
         (!max_delay.is_zero() && !is_paused).then(|| now + max_delay.min(limits::LONGEST_DELAY))
     }
 
-    /// Records that a command has waited, and is now proposed in a batch of `commands`.
+    /// Records that a delayed command is now being proposed in a batch of `commands` commands. Delays are paused if too many delayed
+    /// commands in a row were alone in their batch.
     pub fn note(&mut self, commands: usize, now: Instant) {
         self.alone = match commands {
             1 => self.alone.saturating_add(1),
@@ -34,7 +37,8 @@ impl Delays {
     }
 }
 
-/// Returns the time until which the queued commands with these deadlines wait, or `None` if they are due.
+/// Returns the time until which the queued commands may be delayed, which is the earliest of their `deadlines`. Returns `None` if they must
+/// be proposed now.
 pub fn wait_until(
     deadlines: impl ExactSizeIterator<Item = Option<Instant>>,
     now: Instant,
@@ -76,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn delaying_of_commands_is_suspended_while_it_saves_no_syncs() {
+    fn delaying_commands_to_batch_them_is_paused_while_it_saves_no_disk_syncs() {
         let (mut delays, now) = (Delays::default(), Instant::now());
         assert_eq!(delays.deadline(now, Duration::ZERO), None);
         for _ in 0..limits::DELAYS_WITHOUT_GAIN {

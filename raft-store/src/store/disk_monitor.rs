@@ -1,6 +1,6 @@
-//! Measures the disk every second, since the kernel has no event for it filling up. A member with a low disk notifies the others,
-//! and gives leadership away; it blocks writes only if the others have no majority without it.
-//! A leader whose disk is hung gives leadership away, too.
+//! Measures the free disk space every second, since the kernel has no event for a disk that fills up. A member that is low on space
+//! notifies the others and transfers its leadership. It blocks writes only if the others have no majority without it. A leader whose disk
+//! is hung also transfers its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -116,8 +116,8 @@ impl DiskMonitor {
             .await;
     }
 
-    /// Sends this member's disk notice to the other voters. The peer protocol has no call of its own for it, and an unknown call would
-    /// close the connection.
+    /// Sends the state of this member's disk to the other voters. The notice is carried in a `Kind::Members` call, because the peer
+    /// protocol has no call for it, and a peer closes the connection on a call that it does not know.
     async fn notify_peers(&self, notice: DiskNotice, low_disk: &mut LowDisk) {
         let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
         let calls = low_disk.responded.iter_mut().map(|(id, responded)| {
@@ -132,8 +132,9 @@ impl DiskMonitor {
         join_all(calls).await;
     }
 
-    /// Clears the alarms that versions before 0.3 raise for a low disk, which otherwise only the raising member clears. An alarm is cleared
-    /// once that member is upgraded, removed or down; if it comes back unchanged, it raises the alarm again.
+    /// Clears the alarms that versions before 0.3 raise for a low disk. Otherwise only the member that raised such an alarm would clear it.
+    /// An alarm is cleared once that member is upgraded, removed or down. If the member comes back with the old version and a low disk, it
+    /// raises the alarm again.
     async fn clear_old_alarms(&self) {
         let alarms = self.view.load().alarms.clone();
         let for_disk = |alarm: &Alarm| {
@@ -186,13 +187,14 @@ impl DiskMonitor {
     }
 }
 
-/// Whether writes need this member's disk, because the other voters with space are no majority.
+/// Returns whether the cluster needs the member `own` to commit writes. That is the case if it is a voter, and the other voters that have
+/// disk space do not form a majority.
 fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) -> bool {
     let others = voters.iter().filter(|id| **id != own && has_space(**id));
     voters.contains(&own) && 2 * others.count() <= voters.len()
 }
 
-/// The next leader: the most up-to-date voter among those heard from recently and not known to be unfit.
+/// Chooses the next leader: the most up-to-date voter among those that were heard from recently and are not in `unfit`.
 fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -> Option<u64> {
     facts.active.retain(|id| !unfit.contains(id));
     best_successor(membership, &facts)
@@ -203,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_low_disk_blocks_writes_only_where_the_others_have_no_majority() {
+    fn low_disk_blocks_writes_only_if_the_other_voters_with_free_space_are_no_majority() {
         for (voters, with_space, needed) in [
             (&[1][..], &[][..], true),
             (&[1, 2], &[2], true),

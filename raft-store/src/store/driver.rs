@@ -33,20 +33,21 @@ pub struct Driver {
     pub retry: Duration,
 }
 
-/// The leader of one term.
+/// The Raft leader to which commands are submitted, and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Target {
     leader: u64,
     term: u64,
 }
 
-/// A batch on its way to a leader.
+/// A batch of commands that is being submitted to the Raft leader.
 #[derive(Clone)]
 struct Submission {
     sequence: u64,
     target: Target,
     proposal: Proposal,
-    /// Whether the batch may have reached the leader before, in which case a rejection no longer proves that it is in no log.
+    /// Whether an earlier submission of this batch may have reached the leader. If so, a rejection of this submission does not prove that
+    /// the batch was never appended to a log.
     repeated: bool,
 }
 

@@ -14,8 +14,9 @@ impl Store {
         self.inner.node.prober.health()
     }
 
-    /// Waits for the first comparison of hashes (see [`crate::Options`]), but no longer than [`limits::HASH_CHECK_AT_START`]. If the member
-    /// must stop, this never returns and [`Store::ended`] returns instead.
+    /// Waits until this member's state hash has been compared with those of the other members for the first time (see [`crate::Options`]),
+    /// but no longer than [`limits::HASH_CHECK_AT_START`]. If the member must stop, this never returns and [`Store::ended`] returns
+    /// instead.
     pub async fn verified(&self) {
         let integrity = &self.inner.node.prober.integrity;
         let mut verified = integrity.verified.subscribe();
@@ -29,12 +30,14 @@ impl Store {
         }
     }
 
-    /// Whether this member has a new address, and cannot vote until a majority of the voters has registered it.
+    /// Returns whether this member's address has changed and a majority of the voters has not yet registered the new address. Until they
+    /// have, this member cannot vote.
     pub fn awaits_move(&self) -> bool {
         crate::raft::awaits_move(&self.inner.node.prober)
     }
 
-    /// Describes the damage in this member's state, while it cannot be repaired. Reads of the damaged part fail.
+    /// Returns a description of the damage in this member's state for as long as it cannot be repaired, and `None` otherwise. Reads of the
+    /// damaged part fail.
     pub fn damage(&self) -> Option<String> {
         let damage = self.inner.node.prober.integrity.damage.lock();
         damage.as_ref().map(ToString::to_string)
@@ -46,7 +49,8 @@ impl Store {
         integrity.damage_met(&self.inner.view).is_some()
     }
 
-    /// Returns whether the member has stopped because the cluster has removed it, or because the cluster knows it by data that it has lost.
+    /// Returns whether the member has stopped because it is excluded from the cluster: either it was removed, or its data was lost and
+    /// recreated under its old member id.
     pub fn is_excluded(&self) -> bool {
         self.inner.node.peers.excluded().borrow().is_some()
     }

@@ -19,7 +19,7 @@ pub struct LeaderLeases {
 }
 
 impl LeaderLeases {
-    /// Renews a lease; returns `ttl` 0 if there is none, or it is being revoked.
+    /// Renews a lease. The returned `ttl` is 0 if the lease does not exist or is being revoked.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         self.reads.wait_as_leader().await?;
         let ttl = self.lessor.renew(id).unwrap_or(0);
@@ -30,7 +30,8 @@ impl LeaderLeases {
         })
     }
 
-    /// Remaining time of a lease, and its keys if asked for; answers `ttl` -1 if there is none.
+    /// Returns the remaining time of the lease `id`, and its attached keys if `keys` is set. If the lease does not exist, the response has
+    /// a `ttl` of -1.
     pub async fn time_to_live(
         &self,
         id: i64,

@@ -49,7 +49,7 @@ impl Store {
         }
     }
 
-    /// Renews a lease, on the leader; returns `ttl` 0 if there is none, or it is being revoked.
+    /// Renews a lease on the leader. The response has a `ttl` of 0 if the lease does not exist or is being revoked.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let leases = &self.inner.leases;
         let here = || {
@@ -72,8 +72,8 @@ impl Store {
         })
     }
 
-    /// Remaining time of a lease, as its leader knows it, and its keys if asked for; answers `ttl` -1 if there is
-    /// none.
+    /// Returns the remaining time of a lease as the leader knows it and, if `keys` is set, its attached keys. The `ttl` is -1 if the lease
+    /// does not exist.
     pub async fn lease_time_to_live(
         &self,
         id: i64,

@@ -1,6 +1,7 @@
-//! The lessor, which decides when leases expire. It runs on the leader only, and an expiry is a replicated revoke.
+//! The lessor, which decides when leases expire. It runs on the leader only, and expires a lease by proposing a revoke through Raft.
 //!
-//! It has one timer, for the next deadline. Apply knows no time, and only reports which leases exist.
+//! It has one timer, for the next deadline. The code that applies log entries never reads the clock, and only tells the lessor which leases
+//! exist.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/lease`.
 
@@ -19,7 +20,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::apply::LeaseEffect;
 use crate::{Error, Leadership, limits};
 
-/// Deadlines of the leases. Pure: the caller passes the time.
+/// The expiry deadlines of the leases. It reads no clock: the caller passes the current time.
 #[derive(Debug, Default)]
 struct Deadlines {
     leases: BTreeMap<i64, Lease>,
@@ -55,7 +56,7 @@ impl Deadlines {
         }
     }
 
-    /// Resets a lease to its full TTL, unless it does not exist or is being revoked.
+    /// Resets a lease to its full TTL, and returns that TTL. Returns `None` if the lease does not exist, has expired or is being revoked.
     fn renew(&mut self, id: i64, now: Instant) -> Option<Duration> {
         let lease = self.leases.get_mut(&id)?;
         if lease.ending || lease.deadline <= now {
@@ -98,7 +99,7 @@ impl Deadlines {
         expired
     }
 
-    /// Schedules a retry of a failed revoke, unless a new term has renewed the lease since.
+    /// Schedules a retry of a failed lease revocation, unless the lease has since been renewed at the start of a new Raft term.
     fn retry(&mut self, id: i64, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.ending) {
             self.order.remove(&(lease.deadline, id));
@@ -180,7 +181,7 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Records which leases were granted and revoked. Apply calls this before any caller is answered.
+    /// Records which leases were granted and revoked. It is called while Raft entries are applied, before any caller gets its response.
     pub fn take_in(&self, effects: Vec<LeaseEffect>) {
         if effects.is_empty() {
             return;
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_revoke_failure_neither_shortens_a_lease_nor_schedules_it_twice() {
+    fn retry_after_a_failed_revoke_neither_shortens_a_renewed_lease_nor_schedules_it_twice() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut deadlines = Deadlines::default();

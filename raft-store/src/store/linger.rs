@@ -1,8 +1,9 @@
-//! Proposal batching: decides when to linger briefly for further commands, so that they share one log entry.
+//! Proposal batching: decides when to wait briefly for further commands, so that they share one log entry.
 //!
-//! Clients that write again as soon as they are answered return together if they were answered together, but not at the same instant. A
-//! sole voter would start an entry with the first of them and make all others wait for the disk, and an entry costs it more than a command.
-//! So it first waits for the clients that were just answered. It backs off if they do not return.
+//! Some clients send their next write as soon as the previous one is answered. If they were answered together, their next writes arrive
+//! close together, but not at the same instant. Without batching, a sole voter would start a log entry with the first write and make all
+//! others wait for the disk, and an entry costs it more than a command. So the voter first waits for the next writes of the clients that it
+//! has just answered. If those writes do not arrive, it waits less often.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -14,22 +15,22 @@ use tokio::net::unix::pipe::Receiver;
 
 use crate::limits;
 
-/// The state of proposal batching: which commands are expected, and how often lingering for them has failed.
+/// The state of proposal batching: how many further commands are expected soon, and how often waiting for them has been in vain.
 #[derive(Debug, Default)]
 struct Linger {
     hope: Option<Expectation>,
-    /// The number of batches to skip before lingering again.
+    /// The number of batches that are proposed at once, before the member again tries waiting for more commands to fill a batch.
     pass: u32,
-    /// The number of consecutive times that too few commands arrived while lingering.
+    /// The number of consecutive times that this member waited for more commands to batch, and too few arrived.
     vain: u32,
 }
 
-/// The expectation that the clients that were just answered send further commands.
+/// Tracks how many further commands are expected from the clients that were just answered, so that the next batch can wait for them.
 #[derive(Clone, Copy, Debug)]
 struct Expectation {
-    /// The number of queued commands at which all expected commands have arrived.
+    /// The number of commands that will be in the queue once all expected commands have arrived.
     all: usize,
-    /// The time when the expected clients were answered.
+    /// The time at which responses were sent to the clients that are now expected to send further commands.
     since: Instant,
     /// The number of commands that were queued when the lingering began.
     had: Option<usize>,
@@ -87,7 +88,8 @@ impl Linger {
         Decision::BeginToWait
     }
 
-    /// Records that the linger time has elapsed with `waiting` commands queued.
+    /// Records that the wait for further commands to batch has ended, with `waiting` commands queued. If fewer than half of the expected
+    /// commands have arrived, the next batches are sent without waiting.
     fn is_over(&mut self, waiting: usize) {
         let Some(hope) = self.hope.take() else {
             return;
@@ -103,7 +105,7 @@ impl Linger {
     }
 }
 
-/// The decision whether to linger for more commands, together with the timer that ends the wait.
+/// Decides whether to wait briefly for more commands to batch into one log entry, and holds the timer that ends that wait.
 pub struct LingerTimer {
     gather: Linger,
     timer: Timer,
@@ -122,7 +124,8 @@ impl LingerTimer {
         self.gather.answered(answered, waiting, Instant::now());
     }
 
-    /// Returns whether it is worth lingering for more than the `waiting` queued commands.
+    /// Returns whether to delay the next batch briefly so that more commands can join it. `waiting` is the number of commands that are
+    /// already queued.
     pub fn waits(&mut self, waiting: usize) -> bool {
         match self.gather.decide(waiting, Instant::now()) {
             Decision::Take => false,
@@ -145,7 +148,8 @@ impl LingerTimer {
         }
     }
 
-    /// Records that the linger time has elapsed with `waiting` commands queued.
+    /// Records that the wait for further commands to batch has ended, with `waiting` commands queued. If fewer than half of the expected
+    /// commands have arrived, the next batches are sent without waiting.
     pub fn is_over(&mut self, waiting: usize) {
         self.gather.is_over(waiting);
     }
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn lingering_backs_off_when_the_expected_commands_do_not_arrive() {
+    fn batching_waits_for_more_commands_less_often_when_the_expected_ones_do_not_arrive() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         let mut tries = |came: usize| {
             let mut tried = 0;

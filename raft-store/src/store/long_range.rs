@@ -40,13 +40,13 @@ impl Store {
 }
 
 impl LongRange {
-    /// The revision of the response.
+    /// Returns the store revision to report in the header of the range response.
     pub fn revision(&self) -> i64 {
         self.view.horizon.revision
     }
 
-    /// Reads one chunk: the keys from `from` on, or from the start of the range, up to the key with which they exceed the chunk size. Also
-    /// returns the key at which the next chunk begins, if there is one.
+    /// Reads one chunk of the range. It begins at the key `from`, or at the start of the range, and ends with the key that makes it exceed
+    /// the chunk size. Returns the chunk's keys and values, and the key at which the next chunk begins, if there is one.
     pub fn piece(&self, from: Option<Bytes>) -> Result<(Vec<KeyValue>, Option<Bytes>), Error> {
         let mut request = self.request.clone();
         if let Some(from) = from {

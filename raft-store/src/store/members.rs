@@ -84,7 +84,7 @@ impl Store {
         self.change_members(Change::Update { id, peer_urls }).await
     }
 
-    /// Makes a learner a voter; refused until it has caught up.
+    /// Promotes the learner `id` to a voter, and returns the members. Fails if the learner has not caught up with the leader yet.
     pub async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Error> {
         self.change_members(Change::Promote { id }).await
     }

@@ -37,7 +37,7 @@ use crate::repair::Repairs;
 use crate::watch::Hub;
 use crate::{Config, Leadership, Metrics, OpenError};
 
-/// Opens log and state for writing, and starts the member. They must have been inspected, or begun by a repair.
+/// Opens the log and the state for writing, and starts the member. Both must already have been inspected, or newly created by a repair.
 pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
@@ -165,7 +165,7 @@ async fn parts(
     Ok((parts, log))
 }
 
-/// The components that apply updates and that callers read.
+/// The components of the store that are shared between the code that applies updates and the callers that read.
 struct Shared {
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,
@@ -262,8 +262,8 @@ impl Shared {
         tokio::spawn(monitor.run())
     }
 
-    /// Creates the channels on which apply publishes its results, and their receivers: those of the member, and the cleanup task's for the
-    /// compaction floor.
+    /// Creates the channels on which the state machine publishes the results of applying entries. Returns the senders, the receivers that
+    /// the member uses, and the cleanup task's receiver of the compacted revision.
     fn outputs(&self, compacted: i64) -> (Outputs, ApplyWatches, watch::Receiver<i64>) {
         let outputs = Outputs {
             view: self.view.clone(),

@@ -22,7 +22,7 @@ use crate::{Error, limits};
 
 pub type Reply = Result<Outcome, Error>;
 
-/// The pending commands of one run of one member.
+/// The commands that this member has accepted since its process started and whose outcome is still pending.
 pub struct Proposals {
     member: u64,
     /// A random id of this run of the process.
@@ -161,7 +161,8 @@ impl Proposals {
         self.in_flight.lock().batches.clear();
     }
 
-    /// Removes queued commands for the leader of `term`, up to the limits of one entry, and returns them as batch number `sequence`.
+    /// Takes commands from the queue, up to the limits of one log entry, and returns them as batch number `sequence` to be proposed to the
+    /// leader of `term`.
     pub(super) fn take(&self, sequence: u64, term: u64) -> Option<Proposal> {
         let mut waiting = self.waiting.lock();
         let (mut commands, mut callers) = (Vec::new(), Vec::new());
@@ -243,7 +244,7 @@ impl Proposals {
         self.is_own(origin) && self.in_flight.lock().batches.iter().any(waits)
     }
 
-    /// Completes the calls of an applied batch, if this run of this member proposed it.
+    /// Sends `responses` to the callers that wait for an applied batch, if this member has proposed the batch since its last start.
     pub fn complete(&self, origin: Origin, responses: Vec<Reply>) {
         if !self.is_own(origin) {
             return;
@@ -288,13 +289,15 @@ impl Proposals {
         }
     }
 
-    /// Requeues the commands of a batch that is in no log and never will be.
+    /// Requeues the commands of the batch with this sequence number, after it has become certain that the batch was not appended to any
+    /// member's log and never will be.
     pub(super) fn refused(&self, sequence: u64) {
         let batch = self.remove(sequence);
         self.requeue(batch.into_iter().collect());
     }
 
-    /// Returns whether the outcome of a batch is still unknown. A batch that applied entries have already shown to be lost is requeued.
+    /// Returns whether the outcome of the batch with this sequence number is still unknown. If entries of a later term have already been
+    /// applied, the batch is known to be lost: it is requeued, and the result is `false`.
     pub(super) fn is_undecided(&self, sequence: u64) -> bool {
         let in_flight = self.in_flight.lock();
         let mut batches = in_flight.batches.iter();

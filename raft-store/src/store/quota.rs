@@ -23,7 +23,8 @@ impl Quota {
         }
     }
 
-    /// Whether a write of `cost` bytes fits; `live_bytes` measures the state.
+    /// Returns whether a write of `cost` bytes fits into the storage quota. `live_bytes` measures the current size of the store's data, and
+    /// is called only when necessary.
     pub fn admits(&self, cost: u64, live_bytes: impl FnOnce() -> u64) -> bool {
         if self.quota_bytes == 0 {
             return true;

@@ -1,8 +1,8 @@
 //! ReadIndex: proves, before a linearizable read, that this member has applied everything that was acknowledged before the read.
 //!
-//! Reads that arrive during a round share the next one. A follower's round is one request to the leader, which merges it into its own
-//! round. A sole voter needs no round: it acknowledges a write only after its own view shows it, so while it leads, its view holds every
-//! acknowledged write.
+//! Reads are confirmed in batches, called rounds. Reads that arrive during a round share the next one. A follower's round is one request to
+//! the leader, which merges it into its own round. A sole voter needs no round: it acknowledges a write only after the write is visible in
+//! its own state, so while it leads, that state holds every acknowledged write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -139,7 +139,8 @@ impl Rounds {
         }
     }
 
-    /// Completes all reads in `batch` if the leader's round succeeded. Otherwise the reads that may ask another leader stay in `batch`.
+    /// Completes all reads in `batch` if this leader's read-index round succeeded; `index` is the round's result. If the round failed, the
+    /// reads that another leader could serve stay in `batch`.
     async fn settle_as_leader(&mut self, batch: &mut Vec<Waiter>, index: Result<u64, Error>) {
         serve_read_index(batch, &index);
         if batch.is_empty() {

@@ -123,7 +123,8 @@ impl Startup {
         Ok(store)
     }
 
-    /// Estimates whether a repair is possible, before any other member has been heard from.
+    /// Estimates whether this member's data can be repaired from the other members. It uses only local information, because no other member
+    /// has been contacted yet.
     fn expected_prospect(&self, found: &Inspection) -> Prospect {
         let me = self.data_dir.identity.member_id;
         match (&found.verdict, &found.members) {
@@ -203,7 +204,8 @@ impl Startup {
         error
     }
 
-    /// Listens until the leader orders the repair, or `next` gives another action than to wait.
+    /// Listens on the peer URLs until the leader orders a repair of this member, and returns `Break` with that order. Returns `Continue`
+    /// with the action if `next` chooses an action other than waiting.
     async fn listen_for_order(
         &self,
         found: &Inspection,
@@ -240,7 +242,7 @@ impl Startup {
     }
 }
 
-/// Returns once the member durably has `goal`, or a committed entry of a later term. Never returns if the member ends first.
+/// Returns once the member durably has the log entry `goal`, or a committed entry of a later term. Never returns if the member stops first.
 async fn catch_up(store: &Store, goal: Option<LogId>) {
     let node = &store.inner.node;
     let mut metrics = node.raft.data_metrics();

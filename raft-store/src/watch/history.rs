@@ -24,7 +24,8 @@ pub struct EventPage {
 const MAX_CHANGES: usize = 256;
 const MAX_BYTES: usize = limits::WATCH_BATCH_BYTES;
 
-/// Reads revisions `from..=upto`, ending early (at a revision's end) after `max_revisions` or enough work.
+/// Reads the events of the revisions `from..=upto` that `wants` accepts. It stops early after `max_revisions` revisions, or at a limit on
+/// the changes or bytes read, but never in the middle of a revision.
 pub fn read(
     view: &dyn Read,
     from: i64,

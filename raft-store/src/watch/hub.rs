@@ -1,6 +1,8 @@
-//! The watch hub: apply publishes events here and continues, and a separate task dispatches them to the matching watchers.
+//! The watch hub. The code that applies Raft entries publishes their events into the hub's ring buffer and never waits. A separate task
+//! dispatches the events to the matching watchers.
 //!
-//! If that task falls behind the ring, watchers are told to read history. Apply never waits for anyone.
+//! If that task falls so far behind that the ring buffer no longer has its events, the watchers are told to read them from the store's
+//! history.
 
 use std::sync::Arc;
 
@@ -29,7 +31,7 @@ pub struct Hub {
 
 struct Watchers {
     index: Index,
-    /// Revision up to which watchers in the index were given their events.
+    /// The revision up to which events have been dispatched to the watchers in `index`.
     dispatched: i64,
     closed: bool,
 }
@@ -55,7 +57,8 @@ impl Hub {
         }
     }
 
-    /// Publishes the events of newly applied revisions for dispatch. Apply calls it after the view shows those revisions.
+    /// Publishes the events of newly applied revisions for dispatch to watchers. The state machine calls it once those revisions are
+    /// visible to readers.
     pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
         let applied = *self.applied.borrow();
         assert!(
@@ -89,8 +92,8 @@ impl Hub {
         true
     }
 
-    /// Makes all watchers read their missing events from history, after the state was replaced by one at `horizon`. It is called after the
-    /// view shows the new state.
+    /// Makes all watchers read their missing events from history, because the store's state was replaced by one with the revisions
+    /// `horizon`. Call it after the new state has become visible to reads.
     pub fn jump(&self, horizon: RevisionBounds) {
         self.metrics.revision.set(horizon.revision);
         self.ring.lock().restart(horizon.revision);
@@ -261,7 +264,7 @@ impl Hub {
         self.published.notify_one();
     }
 
-    /// Watches the revision up to which events were handed out.
+    /// Returns a receiver of the revision up to which events have been dispatched to the watchers.
     pub fn dispatched(&self) -> watch::Receiver<i64> {
         self.dispatched.subscribe()
     }

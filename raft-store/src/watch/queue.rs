@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::ring::Revision;
 use crate::{Event, EventKind, KeyValue, WatchRequest, limits};
 
-/// Revisions for one watcher, already filtered.
+/// The queue of revisions for one watcher. It holds only the events that pass the watcher's filter.
 pub struct Queue {
     pub filter: Filter,
     state: Mutex<State>,
@@ -68,7 +68,7 @@ impl State {
 /// How far a watcher is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Whether the watcher is reading history, or has to.
+    /// Whether the watcher is catching up by reading past revisions from the store, or needs to start doing so.
     pub reads_history: bool,
     /// The number of revisions that have not been delivered to the watcher.
     pub revisions: i64,
@@ -180,7 +180,7 @@ impl Queue {
         self.behind.store(behind, Ordering::Relaxed);
     }
 
-    /// How far the watcher is behind a store at `revision`.
+    /// Returns how far the watcher is behind the store, whose current revision is `revision`.
     pub fn backlog(&self, revision: i64) -> Backlog {
         let state = self.state.lock();
         let reads_history = state.overflowed || self.behind.load(Ordering::Relaxed);

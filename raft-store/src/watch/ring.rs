@@ -24,7 +24,7 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// An empty ring of a store at `revision`.
+    /// Creates an empty ring buffer for a store whose current revision is `revision`.
     pub fn new(revision: i64, max_bytes: usize, max_revisions: usize) -> Self {
         Self {
             revisions: VecDeque::new(),
@@ -35,7 +35,7 @@ impl Ring {
         }
     }
 
-    /// Forgets everything up to `revision`.
+    /// Empties the ring buffer. From now on it holds only revisions after `revision`.
     pub fn restart(&mut self, revision: i64) {
         self.revisions.clear();
         self.bytes = 0;

@@ -1,4 +1,5 @@
-//! The receiving end of a watch: history first if it starts in the past, then its queue.
+//! The receiving end of a watch. A watch that starts at a past revision first reads events from the store's history, and then from its
+//! queue of live events.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl fmt::Debug for Watcher {
 }
 
 impl Watcher {
-    /// Registers a watcher. `request.start_revision` 0 means after what is applied now.
+    /// Registers a watcher. If `request.start_revision` is 0, the watch starts after the newest applied revision.
     pub fn new(hub: Arc<Hub>, view: Arc<ArcSwap<Applied>>, mut request: WatchRequest) -> Self {
         let applied = view.load().horizon.revision;
         if request.start_revision <= 0 {
@@ -56,7 +57,7 @@ impl Watcher {
         }
     }
 
-    /// The next batch; waits until there is one. Cancel-safe.
+    /// Waits for the next batch of events, and returns it. It is cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             // Read before the queue is looked at: what is dispatched by now is in the queue by then.
@@ -181,7 +182,8 @@ impl Drop for Watcher {
     }
 }
 
-/// Truncates `revisions` after the revision with which they exceed the size of a batch, and lowers `upto` accordingly.
+/// Limits `revisions` to one watch batch: it drops all revisions after the one that reaches the batch's size limit. If any are dropped,
+/// `upto` is lowered to the last revision that is kept.
 fn cut(revisions: &mut Vec<Revision>, upto: &mut i64) {
     let mut bytes = 0;
     let over = revisions.iter().position(|revision| {

@@ -1,10 +1,13 @@
-//! Two or three faults at once, on different members of three, against the rules of ADR 0095:
+//! Simulates two or three simultaneous faults on different members of a three-member cluster, and checks the rules of ADR 0095:
 //!
 //! 1. No acknowledged write that a disk still holds is dropped without a lasting alarm, and a member that has lost its data does not vote.
-//! 2. No defence stops a cluster that plain Raft keeps running without a loss. The same seed without defences is the baseline.
+//!
+//! 2. The store's safeguards never stop a cluster that plain Raft keeps running without data loss.
+//!
 //! 3. A member that cannot start leaves its files as they are.
 //!
-//! Such faults can lose writes, so no clients run and no history is checked.
+//! The baseline for rule 2 is a run with the same seed and without the safeguards. Such faults can lose writes, so no clients run and no
+//! history is checked.
 
 use std::fs;
 use std::path::Path;
@@ -27,15 +30,15 @@ const LIMIT: u64 = 45_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Spared,
-    /// The member is powered off during the writes.
+    /// The member is powered off while the test makes its writes, so that it falls behind.
     Behind,
-    /// The member is powered off after the writes, and is the last to return.
+    /// The member is powered off after the writes, and is started again after all other members.
     Off,
     Reverted,
     /// The member's data is deleted, except for `store.json`.
     Emptied,
     LostLog,
-    /// The state lacks its file `CURRENT`.
+    /// The member's RocksDB state directory loses its file `CURRENT`.
     LostCurrent,
     /// The member keeps running, but reads of its blob files fail with EIO.
     BadBlock,
@@ -84,13 +87,14 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Whether writes were accepted steadily, before and after the members that were off returned.
+    /// Whether the cluster steadily accepted writes in each of two phases: before and after the switched-off members returned.
     progress: [bool; 2],
     lost_writes: bool,
 }
 
 impl Outcome {
-    /// Returns whether this outcome breaks the rule that no defence may stop a cluster that plain Raft, the `baseline`, keeps running
+    /// Returns whether this run made no progress in a phase in which the `baseline` run made progress without losing writes. The baseline
+    /// is plain Raft, without the store's defences against faults. Those defences must never stop a cluster that plain Raft keeps running
     /// without a loss.
     pub fn is_worse_than(&self, baseline: &Outcome) -> bool {
         let mut phases = self.progress.into_iter().zip(baseline.progress);
@@ -115,7 +119,8 @@ fn draw(world: &mut World, scenario: &str) -> [Fault; 3] {
     }
 }
 
-/// Runs a scenario of combined faults. Panics if it breaks the first or third rule in the module's documentation.
+/// Runs a scenario of combined faults. Panics if an acknowledged write that a disk still holds is dropped without an alarm, if a member
+/// that has lost its data votes, or if a member that cannot start changes its files.
 pub fn play(world: &mut World, scenario: &str) -> Outcome {
     world.history.lock().stop = true;
     world.history.lock().watches.clear();
@@ -189,7 +194,8 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     }
 }
 
-/// Makes the writes that must survive, and waits until they are acknowledged. Returns a backup of each member's data from before them.
+/// Makes the writes that must survive the faults, and waits until they are acknowledged. Returns a backup of each member's data that was
+/// taken before these writes.
 fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     world.calm();
     world.hosts.iter_mut().for_each(|host| host.tampered = true);
@@ -247,7 +253,8 @@ fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) {
     }
 }
 
-/// Returns whether a write succeeds every second for longer than the interval of the hash check, which runs into every bad block.
+/// Returns whether the cluster accepts a write every second for 15 consecutive seconds. That is longer than the interval of the hash check,
+/// which encounters every bad disk block.
 fn makes_progress(world: &mut World) -> bool {
     const SECONDS: u32 = 15;
     let (end, mut streak) = (world.net.now() + LIMIT * MILLI, 0);
@@ -283,7 +290,7 @@ fn kept(world: &mut World) -> usize {
     found.map_or(0, |response| response.kvs.len())
 }
 
-/// Returns whether the leader reports diverged data whose log still exists.
+/// Returns whether the leader's health report names a directory with a member's diverged data, and that directory still contains its log.
 fn has_alarm(world: &World) -> bool {
     let store = world.leader().and_then(|at| world.hosts[at].store());
     let members = store

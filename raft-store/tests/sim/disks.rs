@@ -1,5 +1,5 @@
-//! Faults of disks that lose or corrupt data. Most of these faults return as soon as the repair is due, so that the next faults hit a
-//! half-done repair.
+//! Simulated disk faults that lose or corrupt data. Most of these functions return as soon as the member needs a repair, without waiting
+//! for it, so that the next faults hit a repair in progress.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -40,7 +40,8 @@ impl World {
             .expect("they are there");
     }
 
-    /// Picks a voter to tamper with, and another voter to observe it. All members have been flushed and probed when it returns.
+    /// Picks a voter whose data will be tampered with, and another voter to observe it, and returns their host indexes. By the time it
+    /// returns, all members have flushed their data and have been probed.
     pub fn victim_and_observer(&mut self) -> (usize, usize) {
         let mut voters = self.calm();
         // A leader's own sync may last for seconds while its followers commit.
@@ -64,7 +65,8 @@ impl World {
         self.require("it has stopped", |world| !world.hosts[at].is_up());
     }
 
-    /// Writes a value that a member stores in a blob file, and that is in no cache.
+    /// Writes a value that is large enough for a blob file through the member at host `at`, and then restarts that member so that the value
+    /// is in none of its caches.
     pub fn flush_blob(&mut self, at: usize) {
         const BLOB_BYTES: usize = 32 * 1024;
         self.require("the blob is written", |world| {
@@ -74,7 +76,8 @@ impl World {
         self.calm();
     }
 
-    /// Makes reads of a running member's blob files fail as on bad blocks. Its next comparison of hashes runs into them.
+    /// Makes reads of the RocksDB blob files of the running member `at` fail, as they would on bad disk blocks. The member encounters the
+    /// failures at its next comparison of hashes.
     pub fn break_blobs(&self, at: usize) {
         let mut files = files_in(&self.state(at));
         files.retain(|file| {
@@ -87,7 +90,8 @@ impl World {
             .for_each(|file| libc_seam::make_unreadable(file));
     }
 
-    /// Removes a key from a member's state, with all checksums right, and leaves the member off.
+    /// Shuts the member `at` down and removes a key from its state database, so that all checksums remain valid. The member is not started
+    /// again.
     fn remove_key(&mut self, at: usize) {
         let key = format!("altered-{}", self.net.now());
         self.require("the key is written", |world| world.put(at, &key, 0).is_ok());
@@ -152,7 +156,8 @@ pub fn revert(world: &mut World) {
     world.require_progress(at);
 }
 
-/// Restores all machines from backups, and starts the newest last. Writes that only that machine holds are lost by the operator's choice.
+/// Restores all machines from backups, and starts the machine with the newest data last. Writes that only this machine holds are lost,
+/// which counts as the operator's choice.
 pub fn restore_all(world: &mut World) {
     let (newest, observer) = world.victim_and_observer();
     let others = world.serving().into_iter().filter(|at| *at != newest);
@@ -268,7 +273,8 @@ pub fn hang(world: &mut World) {
     }
 }
 
-/// Checks that one full disk stops nothing, and that full disks on all members, or the quota, reject writes until the cause is gone.
+/// Checks that the cluster keeps working when one member's disk is full. It also checks that writes are rejected while all members' disks
+/// are full or the quota is exceeded, and are accepted again afterwards.
 pub fn no_space(world: &mut World) {
     let voters = world.calm();
     let at = world.leader().unwrap_or(voters[0]);
@@ -338,7 +344,8 @@ pub fn failed_writes(world: &mut World) {
     world.calm();
 }
 
-/// Checks that without a healthy majority a damaged member keeps its data, and a member under repair elects no leader.
+/// Checks that a damaged member is not repaired while there is no healthy majority, and that it does not vote in elections during its
+/// repair.
 pub fn no_vote_during_repair(world: &mut World) {
     let (at, other) = world.victim_and_observer();
     let third = 3 - at - other;
@@ -361,7 +368,8 @@ pub fn no_vote_during_repair(world: &mut World) {
     assert_eq!(world.leader(), None, "it has voted during its repair");
 }
 
-/// Checks that a member with EIO and too little disk space keeps running and reports the missing space, and is repaired once it has space.
+/// Tests a member that gets read errors (EIO) and has too little disk space for a repair. The member must keep running and report the
+/// missing space, and must be repaired once it has the space.
 pub fn bad_block(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.flush_blob(at);
@@ -374,7 +382,8 @@ pub fn bad_block(world: &mut World) {
     world.require_repair(observer, at, "Input/output error");
 }
 
-/// Takes the majority away just after a member has stopped for its repair. That member must vote again, and be repaired later.
+/// Switches off a second member just after one member has stopped to be repaired, so that the cluster loses its majority. The stopped
+/// member must call off its repair and vote again, and must be repaired later.
 pub fn repair_called_off(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let third = 3 - at - observer;
@@ -389,8 +398,8 @@ pub fn repair_called_off(world: &mut World) {
     world.require_repair(observer, at, "Input/output error");
 }
 
-/// Makes two members disagree about their hashes, and checks that the third gets no copy of either's data until an operator has removed one
-/// of the two.
+/// Makes the state hashes of two members differ, and checks that the third member, which needs a repair, receives a copy of neither
+/// member's data until an operator has removed one of the two.
 pub fn dispute(world: &mut World) {
     let (wrong, right) = world.victim_and_observer();
     let third = 3 - wrong - right;

@@ -10,11 +10,11 @@ use super::world::{World, name, url};
 
 /// The maximum number of members of a simulated cluster.
 const MOST_MEMBERS: usize = 5;
-/// The rarity of lasting faults: one in this many random faults lasts until the cluster has coped with it.
+/// One in this many random faults is a lasting fault, which stays in effect until the cluster has coped with it.
 const LASTING_RATIO: u32 = 5;
 
 impl World {
-    /// Runs the simulation with random faults for `millis` milliseconds, not counting the time of lasting faults.
+    /// Runs the simulation with random faults for `millis` milliseconds. Time that passes during a long-lasting fault is not counted.
     pub fn run(&mut self, millis: u64) {
         let mut end = self.net.now() + millis * MILLI;
         let mut next = self.net.now() + 2_000 * MILLI;
@@ -185,8 +185,8 @@ impl World {
         self.call(at, move |store| async move { store.move_leader(to).await });
     }
 
-    /// Compacts to a random revision that the first watch has already passed, because the events of all other watches are compared with
-    /// that watch's.
+    /// Compacts the store to a random revision that the first watch has already passed. That watch must miss no event, because its events
+    /// are the reference for all other watches.
     fn compact(&mut self) {
         let (Some(at), next) = (self.any_serving(), self.history.lock().watches[0].next) else {
             return;

@@ -76,7 +76,7 @@ pub struct Watched {
     pub key: Option<String>,
     /// The revision at which the watch resumes, or 0 before it has started.
     pub next: i64,
-    /// The ranges of revisions that the watch has received.
+    /// The ranges of revisions that the watch has received, each as its first and last revision.
     pub shown: Vec<(i64, i64)>,
     pub events: BTreeMap<i64, Vec<Change>>,
     pub attached: bool,
@@ -197,7 +197,8 @@ impl History {
         }
     }
 
-    /// Replays the log, and returns the value of each key by revision.
+    /// Replays the log, and returns for each key its value after each revision that changed it (`None` after a deletion). Inconsistencies
+    /// are appended to `found`.
     fn replay(&self, found: &mut Vec<String>) -> BTreeMap<String, BTreeMap<i64, Option<Latest>>> {
         let mut states: BTreeMap<String, BTreeMap<i64, Option<Latest>>> = BTreeMap::new();
         for (revision, changes) in &self.log {

@@ -18,7 +18,7 @@ pub enum HostState {
     #[default]
     Starting,
     Serving(Store),
-    /// The member cannot continue, for this reason.
+    /// The member cannot continue to run. The string is the reason.
     Over(String),
     /// The member was stopped, as by a service manager.
     Stopped,
@@ -40,7 +40,7 @@ pub struct Host {
     target: u64,
     /// The number of nanoseconds by which the host's clock advances in one millisecond of world time.
     rate: u64,
-    /// The time on the host's clock before which it does nothing by itself.
+    /// The time on the host's clock until which the host is idle, unless an external event reaches it.
     idle_until: Cell<u64>,
     /// The world time until which the host is paused.
     pub stands_until: u64,
@@ -52,9 +52,10 @@ pub struct Host {
     pub disk_full: bool,
     /// Whether writes fail because the disk is full and the reserve is used up as well.
     pub writes_fail: bool,
-    /// Whether the host's data was tampered with. A repair of any other host is a violation.
+    /// Whether the test has tampered with the host's data. If a host without such tampering is repaired, the test counts that as a failure.
     pub tampered: bool,
-    /// Whether the host, like a master, serves only once a leader has accepted it and the hashes have been compared.
+    /// Whether the host starts serving only after a leader has accepted it and its data hash has been compared with those of the other
+    /// members. A master behaves this way.
     pub awaits_leader: bool,
     /// Whether the host has permanently left the simulation.
     pub retired: bool,
@@ -130,7 +131,7 @@ impl Host {
         self.poke();
     }
 
-    /// Runs the host for one millisecond of world time.
+    /// Runs the host for one millisecond of the simulation's global time. `world` is the current global time.
     pub fn run(&mut self, world: u64) {
         self.target += self.rate;
         let Some(runtime) = &self.runtime else {
@@ -163,8 +164,8 @@ impl Host {
         self.crash(net, true);
     }
 
-    /// Simulates `kill -9`: the kernel closes the host's connections. The host loses as much data as in a power loss, which is more than it
-    /// really would.
+    /// Simulates `kill -9`, after which the kernel closes the host's connections. The simulation discards as much data as in a power loss,
+    /// which is more than a real `kill -9` would lose.
     pub fn kill(&mut self, net: &Net) {
         self.crash(net, false);
     }
@@ -288,7 +289,7 @@ pub fn files_in(dir: &Path) -> Vec<PathBuf> {
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// The databases of a state as they are on disk.
+/// A copy of the on-disk files of a member's state databases, with the path of each database.
 struct SavedDatabases(Vec<(PathBuf, Files)>);
 
 impl SavedDatabases {

@@ -23,7 +23,7 @@ thread_local! {
     static CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
     /// The time up to which the running host's clock may advance.
     static LIMIT: Cell<u64> = const { Cell::new(0) };
-    /// The time until which the running host has nothing to do, once it is idle.
+    /// The simulated time until which the currently running host has nothing to do. It is `None` until that host becomes idle.
     static IDLE_UNTIL: Cell<Option<u64>> = const { Cell::new(None) };
     /// The waker that is called when the running host becomes idle.
     static ROOT: RefCell<Option<Waker>> = const { RefCell::new(None) };

@@ -33,7 +33,8 @@ const SECONDS: u64 = 15;
 /// The marker in a seed's output that precedes its outcome.
 const OUTCOME: &str = ": outcome ";
 const SIMULATED: &str = ": simulated seconds ";
-/// The marker in the output of a seed whose members have written compressed records and references.
+/// The text that a simulation run prints if its members have used data format 3, which has compressed log records and references to large
+/// values.
 const COMPACT: &str = ": used data format 3";
 
 static PANICKED: AtomicBool = AtomicBool::new(false);
@@ -46,7 +47,7 @@ fn seconds() -> u64 {
     variable("SIM_SECONDS").map_or(SECONDS, |text| text.parse().expect("seconds"))
 }
 
-/// Runs one seed on this thread, and prints its result.
+/// Runs the simulation with `seed` on this thread and prints its result. Returns whether it passed.
 fn simulate(seed: u64) -> bool {
     let memory = PathBuf::from("/dev/shm");
     let dir = if memory.is_dir() {
@@ -137,7 +138,8 @@ fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
         .find_map(|line| Some(line.split_once(label)?.1))
 }
 
-/// Runs a seed like [`child`]. Combined faults are also compared with plain Raft, if the build has the planted bugs that this needs.
+/// Runs a seed like [`child`], and returns whether it passed and what it printed. A run with combined faults is also compared with a run of
+/// plain Raft. That comparison needs a build with the `planted-bugs` feature.
 fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let outcome =
         |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
@@ -259,7 +261,7 @@ fn combined_fault_scenarios_pass() {
 /// Checks that each planted bug makes a scenario fail that passes without it.
 #[cfg(feature = "planted-bugs")]
 #[test]
-fn planted_bugs_are_found() {
+fn simulation_detects_each_deliberately_planted_bug() {
     for (bug, scenario) in [
         ("keep-diverged", "restore-all"),
         ("admit-clone", "clone"),

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 pub const MILLI: u64 = 1_000_000;
-/// Bytes that one direction of a connection holds.
+/// The maximum number of bytes that one direction of a simulated connection buffers.
 const PIPE_BYTES: usize = 256 * 1024;
 const PACKET_BYTES: usize = 1_460;
 
@@ -44,7 +44,7 @@ struct Pipe {
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
     pub latency_micros: (u64, u64),
-    /// The rarity of connection resets: one in this many writes resets its connection.
+    /// How often connections are reset: one in this many writes resets its connection.
     pub reset_ratio: u32,
 }
 
@@ -69,7 +69,7 @@ pub struct State {
     pub blocked: BTreeSet<(usize, usize)>,
     /// The ordered pairs of hosts between which a firewall refuses new connections.
     pub refused: BTreeSet<(usize, usize)>,
-    /// The round trip to hosts that are far from all others, nanoseconds.
+    /// The round-trip time in nanoseconds to each simulated host that is far from all others, by the host's index.
     pub distant: BTreeMap<usize, u64>,
     /// The host, if any, whose link is throttled to 1 Mbit/s with 2 % packet loss.
     pub throttled: Option<usize>,

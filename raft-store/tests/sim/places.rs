@@ -11,7 +11,7 @@ use super::network::MILLI;
 use super::world::{World, url};
 
 impl World {
-    /// Starts a copy of a host's disk under another name and address.
+    /// Adds a host with a new name and address, whose disk is a copy of that of the host `at`. Returns the index of the new host.
     fn copy_host(&mut self, at: usize) -> usize {
         let copy = self.add_host(Bootstrap::Alone);
         Backup::of(&self.data(at)).restore(&self.data(copy));
@@ -36,8 +36,8 @@ impl World {
     }
 }
 
-/// Starts a copy of a member beside the original: first where all hosts can communicate, then in a partition where it would complete a
-/// second majority.
+/// Starts a duplicate of a member while the original keeps running, and asserts that one of the two stops. It does so twice: first while
+/// all hosts can communicate, and then in a network partition in which the duplicate would complete a second majority.
 pub fn clone(world: &mut World) {
     let voters = world.calm();
     let copy = world.copy_host(voters[0]);
@@ -62,7 +62,8 @@ pub fn clone(world: &mut World) {
     });
 }
 
-/// Restarts a member at another address, and then moves it to another machine while its former process is cut off.
+/// Restarts a member at another address. Then starts a copy of the member on another machine while the original process is cut off from the
+/// network, and checks that the original process ends once the network heals.
 pub fn relocate(world: &mut World) {
     if !world.may_move {
         return;
@@ -79,7 +80,8 @@ pub fn relocate(world: &mut World) {
     world.require("the former process ends", |world| world.hosts[at].retired);
 }
 
-/// Checks that a damaged process that is a copy, has moved, or was removed does not wait forever, although no leader calls it.
+/// Checks that a process with damaged data does not wait forever for a repair when no leader will contact it: because it is a copy of a
+/// member, has moved to another address, or was removed from the cluster.
 pub fn damaged_elsewhere(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let id = world.hosts[at]
@@ -112,7 +114,8 @@ pub fn damaged_elsewhere(world: &mut World) {
     world.require("the removed member ends", |world| world.hosts[at].retired);
 }
 
-/// Runs a scenario in which all members are far apart, lose their leader, and start without knowing their round-trip times.
+/// Runs a scenario with long round-trip times between all members. The cluster must make progress after it loses its leader, and after all
+/// members restart and no longer know their round-trip times.
 pub fn distance(world: &mut World) {
     let mut voters = world.calm();
     let round_trip = *[120, 300, 600]

@@ -140,8 +140,8 @@ impl World {
             .for_each(|(host, start)| host.starts_at = start);
     }
 
-    /// Returns a host of a healthy majority that can communicate. Returns `None` if there is none, or while the hosts disagree about who
-    /// votes.
+    /// Returns one host from a majority of voters that are healthy and can all reach each other. Returns `None` if there is no such
+    /// majority, or while the hosts disagree about which members are voters.
     fn healthy_majority(&self) -> Option<usize> {
         let mut views: BTreeSet<_> = self
             .serving()

@@ -1,5 +1,5 @@
-//! Simulation scenarios with faults in a fixed order, and checks of the result: how soon another member leads, and when none may. All times
-//! are virtual.
+//! Simulation scenarios that inject faults in a fixed order and check the result, such as how soon another member becomes the leader, or
+//! that no member becomes the leader when none should. All times are virtual.
 
 use raft_store::{Bootstrap, Error, PutRequest};
 
@@ -31,7 +31,8 @@ const ALL: [Scenario; 15] = [
 /// A lasting fault: its name, and the function that applies it to a healthy cluster of three or more voters.
 type Lasting = (&'static str, fn(&mut World));
 
-/// Faults that last until the cluster has coped with them. Random runs draw from them, and each is a scenario as well.
+/// The simulated faults that last until the cluster has recovered from them, each with its name. Random runs choose among them, and each
+/// can also be run as a scenario of its own.
 pub const LASTING: [Lasting; 13] = [
     ("revert", disks::revert),
     ("restore-all", disks::restore_all),
@@ -85,7 +86,8 @@ impl World {
         (self.net.now() - begun) / MILLI
     }
 
-    /// Returns the median time without writes over the loss of several leaders, each of which `end` removes.
+    /// Takes down five leaders in turn, each by calling `end` with its index, and returns the median time for which writes were
+    /// unavailable.
     fn median_pause(&mut self, end: fn(&mut World, usize)) -> u64 {
         let mut pauses = [0; 5].map(|_| {
             let leader = self.recover();
@@ -104,7 +106,8 @@ fn killed(world: &mut World) {
     assert!(pause <= 200, "{pause} ms");
 }
 
-/// Converts the data of leaders and followers to the format of 0.4 right after a loss of power. Each raises its format again while it runs.
+/// A scenario that cuts the power of leaders and followers in turn, and then downgrades their data to the format of Xebec 0.4. Each member
+/// must upgrade its format again once it runs.
 fn converted(world: &mut World) {
     for round in 0..4 {
         let at = (world.recover() + round % 2) % world.hosts.len();
@@ -119,13 +122,14 @@ fn converted(world: &mut World) {
     world.recover();
 }
 
-/// Checks that calls to a leader that has vanished, which get no response, are not waited for.
+/// Checks that failover stays fast when the leader loses power: the other members must not wait for their unanswered calls to it.
 fn vanished(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].lose_power(&world.net));
     assert!((550..=1_100).contains(&pause), "{pause} ms");
 }
 
-/// Resets one connection or all of them, also on slow disks and while the leader gets no processor time.
+/// Repeatedly resets the connections between two members or between all of them, and checks that no election follows. It also does so with
+/// slow disks, and while the leader gets no processor time.
 fn resets(world: &mut World) {
     let (leader, term) = (world.recover(), world.term());
     for round in 0..12 {
@@ -146,7 +150,7 @@ fn resets(world: &mut World) {
     }
 }
 
-/// Checks that a leader that has just been elected does not remove one of the two members that are up.
+/// Checks that a newly elected leader rejects the removal of a running member while only two of the three members are up.
 fn removal_after_election(world: &mut World) {
     let former = world.recover();
     let (successor, third) = ((former + 1) % 3, (former + 2) % 3);
@@ -165,8 +169,8 @@ fn removal_after_election(world: &mut World) {
     world.require_progress(successor);
 }
 
-/// Makes the leader's port refuse each follower in turn, so that the follower takes the leader for dead. That must neither elect the
-/// follower nor count later.
+/// Makes the leader's port refuse connections from each follower in turn, so that the follower assumes that the leader is dead. Asserts
+/// that this starts no new term, neither at once nor after the connection is restored.
 fn refused(world: &mut World) {
     let (leader, term) = (world.recover(), world.term());
     for follower in [1, 2, 1].map(|next| (leader + next) % 3) {

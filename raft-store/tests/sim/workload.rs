@@ -196,7 +196,7 @@ impl Client {
         }
     }
 
-    /// Puts a key of the client's own under a lease, which it sometimes renews.
+    /// Grants a lease, sometimes renews it, and attaches to it a key that only this client writes.
     async fn lease(&mut self) -> Seen {
         let request = LeaseGrantRequest {
             id: 0,
@@ -263,7 +263,7 @@ fn range_request(key: &str, serializable: bool) -> RangeRequest {
     }
 }
 
-/// Resumes the watch number `at` on this member, until the member stops.
+/// Resumes the simulated watch with the index `at` on the member `store`, and runs it until that member stops.
 pub async fn watch(at: usize, store: Store, net: Net, history: Shared) {
     let (key, next) = {
         let history = history.lock();

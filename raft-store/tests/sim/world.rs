@@ -17,7 +17,7 @@ use super::workload::{Client, watch};
 
 /// The number of clients of each member.
 const CLIENTS: u64 = 2;
-/// The number of watches of all keys. There are as many watches of a single key.
+/// The number of watches that cover all keys, and also the number of watches that cover a single key.
 const WATCHES: usize = 3;
 
 pub struct World {
@@ -121,7 +121,8 @@ impl World {
         }
     }
 
-    /// Starts what is due on host `at`, and cleans up after a process that has ended.
+    /// Advances the lifecycle of the member on host `at`: starts its process or its clients when they are due, and cleans up after a
+    /// process that has ended.
     fn look_after(&mut self, at: usize, now: u64) {
         let host = &mut self.hosts[at];
         if !host.is_up() {
@@ -218,7 +219,7 @@ impl World {
         }
     }
 
-    /// Makes a call on a member.
+    /// Starts the store call that `make` builds on the member at host `at`, and returns a handle to its pending result.
     pub fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         at: usize,
@@ -375,7 +376,7 @@ impl World {
     }
 }
 
-/// A guard that releases a watch when its member stops.
+/// A guard that marks a simulated watch as detached when the member that serves it stops.
 struct Detach(Shared, usize);
 
 impl Drop for Detach {

@@ -138,7 +138,7 @@ async fn write_sent_to_a_partitioned_leader_is_neither_lost_after_success_nor_ap
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_a_quorum_knows_of_no_leader() {
+async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
     let cluster = Cluster::found(3).await;
     let leader = cluster.leader(None).await;
     let url = cluster.url(leader);

@@ -1,4 +1,4 @@
-//! Power loss, failing disks and damaged files: nothing acknowledged is lost, nothing damaged is served.
+//! Tests that after a power loss, a disk failure or damage to files, no acknowledged write is lost and no damaged data is served.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -79,7 +79,8 @@ fn end_of_log(bytes: &[u8]) -> usize {
 struct Recorded {
     base: PathBuf,
     log: Vec<u8>,
-    /// For each acknowledged write, the end of the durable log and the writes that were acknowledged by then.
+    /// One entry for each acknowledged write. It holds the offset at which the durable log ended at that time, and all writes that had been
+    /// acknowledged by then.
     acknowledged: Vec<(usize, Acknowledged)>,
 }
 
@@ -115,7 +116,8 @@ async fn record(dir: &Path) -> Recorded {
 }
 
 impl Recorded {
-    /// Copies the member's data as of the flush to `to`, and replaces its log with `log`.
+    /// Copies the member's data directory, as it was when the state was last flushed, to `to`. The copy's log segment is then overwritten
+    /// with `log`.
     fn with_log(&self, to: &Path, log: &[u8]) {
         let _ = fs::remove_dir_all(to);
         copy(&self.base, to);

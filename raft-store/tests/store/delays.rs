@@ -1,4 +1,5 @@
-//! Writes that may wait for others: they share a log entry, and none is left waiting.
+//! Tests of writes that may be delayed so that they can be batched with other writes. Such writes share a log entry, and none of them waits
+//! forever.
 
 use std::time::Duration;
 

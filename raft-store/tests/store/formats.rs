@@ -1,4 +1,5 @@
-//! The format of a data directory: when it is raised, and that a conversion for version 0.4 changes nothing that a client can see.
+//! Tests when the format version of a data directory is raised, and that converting the directory back for Xebec 0.4 changes nothing that a
+//! client can see.
 
 use std::fs;
 use std::path::Path;
@@ -23,7 +24,7 @@ async fn until_raised(dir: &Path) {
     .await;
 }
 
-/// Writes values that are compressed in the log, of which some are large enough for a reference.
+/// Writes values that are compressed in the log. Some of them are so large that the storage engine stores them by reference.
 async fn write(store: &Store, round: &str) {
     for number in 0..6 {
         let value = format!("{round}-{number} ").repeat([50, 9_000][number % 2]);
@@ -98,7 +99,7 @@ async fn downgraded_data_format_is_upgraded_again_on_request_or_after_the_delay(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_data_is_not_converted() {
+async fn a_data_format_downgrade_is_rejected_while_the_log_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&Config::new(dir.path())).await;
     write(&store, "only").await;
@@ -113,9 +114,10 @@ async fn damaged_data_is_not_converted() {
     assert!(downgrade_data(dir.path()).unwrap());
 }
 
-/// No start reads the values, so only the conversion itself finds this damage.
+/// Checks that the format conversion fails if a large value is damaged. A start of the member does not read the values, so only the
+/// conversion itself can detect this damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_large_value_is_not_converted() {
+async fn downgrade_of_the_data_format_fails_if_a_large_value_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&Config::new(dir.path())).await;
     put(&store, "large", &"value ".repeat(9_000)).await;

@@ -1,4 +1,4 @@
-//! Disks without bytes or inodes: small file systems in memory. Needs root.
+//! Tests the store on disks that run out of space or inodes, using small in-memory file systems. Needs root.
 
 use std::fs;
 use std::time::Duration;
@@ -64,7 +64,7 @@ async fn sole_member_starts_on_a_full_disk_and_accepts_writes_that_may_use_its_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_reserve_is_used_up_waits_and_loses_nothing() {
+async fn a_member_whose_reserved_disk_space_is_used_up_waits_for_space_and_loses_no_write() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
     let config = Config::new(disk.path().join("data"));
     let store = open(&config).await.with_reserve();
@@ -126,7 +126,7 @@ async fn member_with_a_full_disk_gives_up_leadership_and_later_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_are_refused_everywhere_while_a_majority_needs_a_low_disk() {
+async fn all_members_reject_writes_while_there_is_no_quorum_without_a_member_low_on_disk() {
     let (low, healthy, third) = (0, 1, 2);
     let mut cluster = Cluster::found_with(3, |config| {
         if config.name == "m0" {

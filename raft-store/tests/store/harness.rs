@@ -1,4 +1,5 @@
-//! Members in one process over loopback, and a switch that cuts the connections of some.
+//! A test harness that runs store members in one process, connected over loopback. A simulated network switch can cut members off from the
+//! others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,7 +26,7 @@ struct Wires {
     cut: BTreeSet<String>,
     /// The number of bytes that other members have sent to each URL.
     sent: BTreeMap<String, u64>,
-    /// For each URL, the number of bytes sent to it at which it is cut off automatically.
+    /// For each member's URL, the total number of bytes sent to it after which the member is cut off automatically.
     limits: BTreeMap<String, u64>,
 }
 
@@ -64,7 +65,7 @@ impl Switch {
             .unwrap();
     }
 
-    /// Bytes sent to the member so far.
+    /// Returns the number of bytes sent so far to the member at `url`.
     pub fn sent(&self, url: &str) -> u64 {
         self.0.borrow().sent.get(url).copied().unwrap_or(0)
     }
@@ -289,7 +290,7 @@ impl Cluster {
         within(futures::future::select_all(candidates)).await.0
     }
 
-    /// Waits until all running members have applied what the newest has, and compares their hashes.
+    /// Waits until all running members have applied the newest revision that any of them has, and asserts that their hashes are equal.
     pub async fn check_equal(&self) {
         let running = self.running();
         let newest = running.iter().map(|at| self.member(*at).revision()).max();

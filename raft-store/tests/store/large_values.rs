@@ -53,7 +53,7 @@ async fn fill(dir: &Path, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn few_live_values_do_not_keep_the_space_of_removed_values_allocated() {
+async fn space_of_removed_large_values_is_freed_even_if_a_few_values_remain() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 150).await;
     let store = open(&Config::new(dir.path())).await;
@@ -80,7 +80,7 @@ async fn lost_blob_file_is_reported_at_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_defragmentation_removes_a_single_replaced_value() {
+async fn defragmentation_reclaims_the_space_of_even_a_single_overwritten_large_value() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 3).await;
     let store = open(&Config::new(dir.path())).await;

@@ -32,7 +32,7 @@ fn watching(store: &Store) -> [i64; 4] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_whose_queue_holds_too_many_bytes_reads_history_and_loses_nothing() {
+async fn watcher_whose_queue_exceeds_the_byte_limit_catches_up_from_history_and_misses_no_event() {
     const VALUE_BYTES: usize = 1024 * 1024;
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();

@@ -179,7 +179,7 @@ async fn watch_without_matching_past_events_returns_an_empty_progress_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watchers_get_everything_once_and_in_order() {
+async fn watchers_get_every_event_exactly_once_and_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     // A ring this small sends everyone who is not quick to history.
@@ -360,7 +360,7 @@ async fn leases_expire_through_the_raft_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_is_purged_and_the_state_survives() {
+async fn the_state_is_unchanged_after_the_log_is_purged_and_the_store_is_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let value = Bytes::from(vec![7; 1_000_000]);

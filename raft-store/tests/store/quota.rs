@@ -1,4 +1,4 @@
-//! The quota, and alarms.
+//! Tests of the store's size quota and of its alarms.
 
 use std::time::Duration;
 

@@ -63,7 +63,7 @@ async fn stopped_member(data_dir: &Path) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_start_writes_nothing_and_putting_the_files_back_ends_the_outage() {
+async fn start_with_missing_files_fails_without_writing_and_succeeds_once_they_are_restored() {
     for moved in [
         &["state/CURRENT"][..],
         &["log"],
@@ -100,7 +100,7 @@ async fn a_failed_start_writes_nothing_and_putting_the_files_back_ends_the_outag
 /// Checks that a reset rejects data that the leader has found to be wrong. The repair markers in this test have the form in which version
 /// 0.4 wrote them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reset_refuses_data_that_the_leader_found_wrong() {
+async fn forcing_a_new_cluster_rejects_data_that_the_leader_found_wrong_unless_loss_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     stopped_member(dir.path()).await;
     let member = StoppedMember::open(dir.path()).unwrap().own().id;
@@ -120,7 +120,7 @@ async fn a_reset_refuses_data_that_the_leader_found_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn initial_member_starts_after_its_first_start_failed_under_an_older_version() {
+async fn founding_member_starts_with_the_files_left_by_an_older_versions_failed_first_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.listen_peer_urls = vec!["no address".to_owned()];
@@ -163,7 +163,7 @@ async fn sole_member_without_its_log_refuses_to_start_and_explains_how_to_recove
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_deleted_while_it_is_open_is_written_back() {
+async fn log_directory_that_is_removed_while_the_store_runs_is_recreated_with_all_writes() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config::new(dir.path());
     let store = open(&config).await;

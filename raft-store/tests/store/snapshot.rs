@@ -1,4 +1,5 @@
-//! Backups: a stream saved to a file, restored as a new cluster; a survivor's data made a cluster of one.
+//! Tests backups: saving a snapshot stream to a file and restoring it as a new cluster, and turning the data of a surviving member into a
+//! single-member cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -80,7 +81,7 @@ fn options(data_dir: PathBuf) -> RestoreOptions {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_saved_snapshot_becomes_a_new_cluster() {
+async fn restoring_a_saved_snapshot_creates_a_new_cluster_with_the_same_data() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");
@@ -119,7 +120,7 @@ async fn a_saved_snapshot_becomes_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bumped_and_compacted_restore_has_a_newer_revision_than_any_client_has_seen() {
+async fn restore_with_bump_revision_and_mark_compacted_starts_after_all_earlier_revisions() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");
@@ -201,7 +202,7 @@ async fn store_counts_as_restored_until_it_becomes_a_new_cluster_or_has_run() {
 }
 
 #[test]
-fn etcd_snapshot_is_not_reported_as_damaged() {
+fn snapshot_from_etcd_is_rejected_as_an_etcd_snapshot_and_not_as_a_damaged_file() {
     let dir = tempfile::tempdir().unwrap();
     let (file, mut page) = (dir.path().join("db"), [0; 4096]);
     page[8] = 4;

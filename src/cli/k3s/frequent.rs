@@ -1,7 +1,7 @@
-//! The settings of k3s by how often users have them, and the effect of each on the start.
+//! A table of k3s settings, with how many users have each setting and whether Xebec starts with it, warns about it or rejects it.
 //!
-//! The counts come from 37 public `config.yaml` files, and include every setting that two or more of them have. Rows with a count of 1 are
-//! individual settings that the tables must handle. The values are our own.
+//! The counts come from 37 public `config.yaml` files, and the table includes every setting that two or more of them have. Rows with a
+//! count of 1 are individual settings that the translation tables must handle. The values of the settings are not taken from those files.
 
 use clap::FromArgMatches;
 use flag_sources::config_file::Configuration;
@@ -14,7 +14,7 @@ use Outcome::{Refused, Warns, Works};
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Works,
-    /// The start continues, and warns that the setting has no effect.
+    /// Xebec starts, and warns that the k3s setting has no effect.
     Warns,
     Refused,
 }

@@ -133,7 +133,7 @@ fn every_kubernetes_component_flag_has_a_row_in_the_k3s_table() {
 }
 
 #[test]
-fn k3s_table_names_only_existing_flags_and_calls_no_existing_flag_unsupported() {
+fn k3s_flag_table_agrees_with_the_flags_that_xebec_server_has() {
     let server = subcommand("server");
     let exists = |word: &'static str| {
         let mut flags = server.get_arguments().filter_map(clap::Arg::get_long);

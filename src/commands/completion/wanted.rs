@@ -1,4 +1,4 @@
-//! Decides which kind of name from the cluster can complete an unfinished command line. Pure.
+//! Decides which kind of name must be fetched from the cluster to complete an unfinished command line. It does no I/O.
 
 use admin::cluster::ClusterAccess;
 use clap::{Arg, CommandFactory};

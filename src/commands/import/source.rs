@@ -1,4 +1,5 @@
-//! The three datastores that an import reads, each as the keys and values of one revision.
+//! Reads the three kinds of datastore that can be imported: a running etcd, an etcd snapshot, and a kine database. Each is read as the keys
+//! and values of a single revision.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,7 +18,8 @@ use xebec_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::cli::import::ImportArgs;
 use crate::commands::{etcd_client, runtime};
 
-/// The number of keys in one page. A value has up to 1.5 MB, and etcd counts all remaining keys for each page.
+/// The number of keys that one range request reads from etcd. A larger page could be too big, because a value has up to 1.5 MB. A smaller
+/// page would be slow, because etcd counts all remaining keys for each page.
 const PAGE_KEYS: i64 = 250;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The smallest key. As the end of a range it means that the range has no upper bound.
@@ -102,7 +104,7 @@ async fn page(channel: &Channel, key: Bytes, revision: i64) -> Result<RangeRespo
     Ok(response.context(advice)?.context(advice)?.into_inner())
 }
 
-/// Fails unless `file` is a SQLite database, with an error that says what it is instead.
+/// Checks that `file` is a SQLite database. If it is not, the error says what kind of file it is instead.
 fn require_sqlite(file: &Path) -> Result<()> {
     const EXPECTED: &str = "give a file from `etcdctl snapshot save` or `k3s etcd-snapshot save`, or k3s' server/db/state.db";
     ensure!(!file.is_dir(), "it is a directory: {EXPECTED}");

@@ -34,7 +34,8 @@ pub async fn check(master: &LocalMaster, s3: &S3Args, revision: i64) -> Result<(
     Ok(())
 }
 
-/// The periods of the continuous backup that the flags or the installed service name.
+/// Returns the time windows that the continuous backup covers. The backup's location comes from the flags or from the configuration of the
+/// installed service.
 async fn listed(master: &LocalMaster, s3: &S3Args) -> Result<Vec<Window>> {
     let Some(archive) = master.archive(None, s3)? else {
         return Ok(Vec::new());

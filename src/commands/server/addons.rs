@@ -1,4 +1,4 @@
-//! Connects the add-ons with this master's folder, API and store.
+//! Starts the add-on controller, and gives it this master's manifests folder, API server and store.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! The address that a master advertises: waited for at the start, and watched unless a flag fixes it.
+//! Determines the address that a master advertises. The master waits for that address at startup, and then watches it for changes unless a
+//! flag sets it.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

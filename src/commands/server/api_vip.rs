@@ -1,4 +1,5 @@
-//! `--api-vip`: the address of the API that the Raft leader holds while it has a quorum and serves.
+//! `--api-vip`: a virtual IP address for the API. The master that is the Raft leader holds the address while it has a quorum and is
+//! serving.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The configuration with which a master's control plane is started, and the task that notices when its features are out of date.
+//! Builds the configuration with which a master's control plane is started. This module also has the task that notices when the control
+//! plane's features no longer match those of the cluster.
 
 use anyhow::Result;
 use control_plane::{ControlPlaneConfig, Leadership, LivingMasters};
@@ -11,8 +12,9 @@ use super::{ResolvedConfig, address};
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
 
-/// Gives this process the cluster's features, and returns the security settings under them. Before the store was read, they were loaded
-/// under the features that this machine last knew.
+/// Sets this process's Kubernetes version and feature gates to the cluster's `features`, and returns the security settings that apply with
+/// them. The settings may have to be reloaded, because they were first loaded before the store was read, with the features that this
+/// machine last knew.
 pub(super) fn adopt_features(
     args: &ServerArgs,
     resolved: &ResolvedConfig,
@@ -47,7 +49,8 @@ pub(super) fn follower(
     }
 }
 
-/// Converts Raft leadership to the control plane's form: the fence of the term, while this member leads.
+/// Converts the store's Raft leadership to the control plane's `Leadership`. Its value is the write fence of the current term while this
+/// member leads, and `None` otherwise.
 pub(super) fn leadership(store: &raft_store::Store) -> Leadership {
     let mut source = store.leadership();
     let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));

@@ -7,8 +7,8 @@ use tokio_util::task::TaskTracker;
 use super::{Opened, ResolvedConfig, keep_certificates, own_node};
 use crate::cli::ServerArgs;
 
-/// The tasks that must end before the store is closed, however far a start got. A thread that still held the store would otherwise tear it
-/// down while the process exits.
+/// The tasks that must end before the store is closed, even if the master's start failed halfway. Otherwise a thread that still held the
+/// store could drop it while the process exits.
 #[derive(Default)]
 pub(super) struct Lifetime {
     pub shutdown: CancellationToken,
@@ -25,7 +25,8 @@ impl Lifetime {
         lifetime
     }
 
-    /// Stops the pods of an agent that started before the quorum, but only if the machine is shutting down.
+    /// Stops the node's pods if the agent was started early, before the store had a quorum, and the machine is shutting down. Otherwise it
+    /// does nothing.
     pub(super) async fn stop_early_pods(&self) {
         if let Some(agent) = &self.early_agent {
             process::stop_pods_at_shutdown(&agent.shutdown).await;

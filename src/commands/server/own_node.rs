@@ -23,7 +23,8 @@ pub(super) struct EarlyAgent {
     settings: watch::Sender<ClusterSettings>,
 }
 
-/// Starts the agent of a master that has `--offline-start`, and has stored its pods in an earlier run.
+/// Starts this master's node agent before the store has a quorum. It does so only if `--offline-start` is set and the agent has stored its
+/// pods in an earlier run, and returns `None` otherwise.
 pub(super) fn start_before_quorum(
     args: &ServerArgs,
     resolved: &ResolvedConfig,

@@ -1,4 +1,4 @@
-//! Connects the exchange of pre-shared tokens with this master's store and API.
+//! Sets up the exchange of pre-shared tokens for join tokens on this master, using its store and its API server.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use raft_store::Store;
 
 use super::Lifetime;
 
-/// Stores the pre-shared tokens of the flags, and registers the API of the token exchange. It runs before the API is served, because a
-/// joining machine gives up if it hears that the cluster has no token.
+/// Stores the pre-shared tokens that are given in flags, and registers the API that exchanges them for join tokens. It runs before the API
+/// server serves requests, because a joining machine gives up if it is told that the cluster has no pre-shared token.
 pub(super) async fn prepare(
     store: &Store,
     options: &Options,

@@ -6,7 +6,8 @@ use anyhow::{Context, Result};
 use file_util::atomic_file;
 use masters::backups::continuous::{Archive, Moment, Target};
 
-/// Fetches the state at the target time from the continuous backup, and runs `restore` on it. The file `download` exists meanwhile.
+/// Fetches the state at the target time from the continuous backup, and runs `restore` on it. `download` is the path of a temporary file
+/// for the fetched data, which is removed afterwards.
 pub async fn restore_moment<T: Send + 'static>(
     archive: Option<Archive>,
     target: Target,

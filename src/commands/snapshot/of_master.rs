@@ -20,7 +20,8 @@ use crate::commands::local_master::LocalMaster;
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_CLIENT_PORT: u16 = 2379;
 
-/// Fills in the flags for the master on this machine, unless they already name a member.
+/// Fills in the endpoint, TLS and file flags for saving a snapshot from the master on this machine. Returns `args` unchanged if they
+/// already specify a store member.
 pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
     if args.endpoints.is_some() {
         return Ok(args);

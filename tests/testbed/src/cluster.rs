@@ -1,6 +1,6 @@
-//! A cluster of real processes in a directory of its own, on ports of its own.
+//! A test cluster of real processes, with its own directory and its own ports.
 //!
-//! One with a node uses the address of the test's sandbox; a control plane without a node uses loopback.
+//! A cluster that has a node listens on the address of the test's sandbox. A control plane without a node listens on loopback.
 
 #[cfg(feature = "kube")]
 mod clients;

@@ -1,4 +1,4 @@
-//! Fails a test in which Xebec has shown Rust's debug text, in its log or in a command's errors.
+//! Fails a test in which Xebec has printed Rust's `Debug` output, in its log or in a command's error messages.
 //!
 //! If `XEBEC_DEBUG_TEXT` names a file, such lines are appended to it and no test fails.
 
@@ -29,13 +29,13 @@ const EXEMPT: [&str; 5] = [" DEBUG ", " TRACE ", "\"DEBUG\"", "\"TRACE\"", "open
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
 
-/// Disables the checks for debug text in this test, which has a process of its own. Tests with earlier releases need that, since those show
-/// debug text and this version passes it on.
+/// Disables the check that Xebec's output contains no Rust `Debug` text. This affects only the current test, which has its own process.
+/// Tests that run earlier releases need this, because those releases print such text and the current version passes it on.
 pub(crate) fn allow() {
     IS_ALLOWED.store(true, Ordering::Relaxed);
 }
 
-/// Checks the log of a process for debug text, if the process is Xebec.
+/// Fails the test if a process's log contains Rust `Debug` output. Logs of programs other than Xebec are not checked.
 pub(crate) fn check_log(log: &Path) {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -44,7 +44,7 @@ pub(crate) fn check_log(log: &Path) {
     }
 }
 
-/// Checks the output of a command for debug text, if the command ran Xebec.
+/// If `command` ran Xebec, checks that its two output streams contain no text from Rust's `Debug` formatting.
 pub(crate) fn check_output(command: &Command, outputs: [&str; 2]) {
     let mut words = command.get_args().chain([command.get_program()]);
     if words.any(|word| Path::new(word).ends_with("xebec")) {

@@ -17,7 +17,7 @@ use crate::wait::eventually;
 
 /// The release of etcd 3.5 that `scripts/setup-tests.sh` installs.
 const ETCD_3_5: &str = "3.5.1";
-/// The timeout for a first start on a busy machine.
+/// How long to wait for a store's first start. It is long enough for a heavily loaded machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program that serves etcd's API.
@@ -84,7 +84,8 @@ pub struct Etcdctl {
 }
 
 impl Etcdctl {
-    /// Returns Debian's etcdctl 3.4 and the installed 3.5, both with the store's URL as the endpoint, as users type it.
+    /// Returns Debian's etcdctl 3.4 and the installed etcdctl 3.5. Both use the store's URL as their endpoint, in the form in which users
+    /// type it.
     pub fn all(store: &StoreProcess) -> Result<Vec<Self>> {
         Self::at_each(&format!("http://127.0.0.1:{}", store.port()))
     }
@@ -274,7 +275,8 @@ impl StoreProcess {
 
     /// Restarts the store's process if a request has crashed it.
     ///
-    /// A process closes its connections before its exit can be seen, so the log is checked too: Go prints its panic before both.
+    /// A crashing process closes its connections before its exit can be observed, so the log is also searched for a Go panic, which etcd
+    /// prints before either happens.
     pub fn revive(&mut self) -> Result<()> {
         let panicked = self.log().contains("\ngoroutine ");
         if let Some(mut process) = self.process.take() {

@@ -12,7 +12,7 @@ pub use disk::{Disk, Resource};
 pub use loss::PacketLoss;
 pub use preload::{CLOCK_OFFSET, Preload, SLOW_FSYNC};
 
-/// A fault of one machine of a [`crate::Testbed`]. Faults of the network spare the test's own connections.
+/// A fault of one machine of a [`crate::Testbed`]. Network faults do not affect the test's own connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// No packet passes between the machine and the others.

@@ -18,7 +18,7 @@ pub fn repository() -> PathBuf {
     root.unwrap_or(&manifest).to_owned()
 }
 
-/// One of the files in `scripts/`.
+/// Returns the path of the file `name` in the repository's `scripts/` directory.
 pub fn script(name: &str) -> PathBuf {
     repository().join("scripts").join(name)
 }
@@ -43,7 +43,7 @@ pub fn built(name: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// Returns the path of the `xebec` binary that was built with this test. Fails for root outside a sandbox.
+/// Returns the path of the `xebec` binary that was built with this test. Fails if the test runs as root outside a sandbox.
 pub fn binary() -> Result<PathBuf> {
     ensure_host_is_safe()?;
     built("xebec")
@@ -105,7 +105,8 @@ pub fn python_clients(name: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// A command that runs a Python script of the clone. It can import `testbed`, and the named [`python_clients`].
+/// Returns a command that runs the Python `script`, whose path is relative to the repository's root. The script can import `testbed`, and
+/// the [`python_clients`] that `clients` names.
 pub fn python(script: &str, clients: Option<&str>) -> Result<Command> {
     let mut folders = vec![repository().join("tests/testbed")];
     folders.extend(clients.map(python_clients).transpose()?);

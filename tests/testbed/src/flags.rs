@@ -1,4 +1,4 @@
-//! The command lines that every cluster's masters, agents and members of the store begin with.
+//! The base command-line arguments for the masters, agents and store members of every test cluster.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -32,7 +32,7 @@ pub fn agent(name: &str, data_dir: &Path, address: Ipv4Addr, master: Ipv4Addr) -
     ]
 }
 
-/// The flags of etcd and `xebec store` for a member's data and clients.
+/// Returns the flags that set a member's data directory and client URL. Both etcd and `xebec store` accept them.
 pub fn store(data_dir: &Path, client_url: &str) -> Vec<String> {
     vec![
         format!("--data-dir={}", data_dir.display()),
@@ -41,7 +41,7 @@ pub fn store(data_dir: &Path, client_url: &str) -> Vec<String> {
     ]
 }
 
-/// The flags of etcd and `xebec store` for a member's peers.
+/// Returns the flags that make a member of etcd or `xebec store` listen for its peers at `url`, and advertise that URL.
 pub fn store_peer(url: &str) -> [String; 2] {
     [
         format!("--listen-peer-urls={url}"),

@@ -1,4 +1,5 @@
-//! One host of a network: an address, and usually a network namespace. Its file system is the machine's.
+//! One host of a test network, with an address and usually its own network namespace. It shares the file system of the machine that runs
+//! the tests.
 
 use std::ffi::OsStr;
 use std::net::Ipv4Addr;
@@ -82,7 +83,7 @@ impl Drop for Host {
     }
 }
 
-/// A command that runs in a network namespace, or in the caller's.
+/// Returns a command that runs `program` in the given network namespace, or in the caller's network namespace if `namespace` is `None`.
 pub(crate) fn command_in(namespace: Option<&Path>, program: impl AsRef<OsStr>) -> Command {
     let Some(namespace) = namespace else {
         return Command::new(program);

@@ -1,4 +1,4 @@
-//! The real kubectl, in every available version.
+//! Runs real kubectl binaries against a test cluster, in each version of kubectl that is available.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -87,7 +87,8 @@ fn split(line: &str) -> Vec<String> {
     words
 }
 
-/// The kubectls of this machine: 1.33 where the PATH has it, and the newest that the test setup has installed.
+/// Returns the paths of the kubectl binaries to test with: version 1.33 if it is on the `PATH`, and the newest version that the test setup
+/// has installed.
 pub fn kubectls() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -72,7 +72,8 @@ impl Loopback {
         Ok(cluster)
     }
 
-    /// Starts masters without nodes, with their data below the folder. Each joins when `wait` has returned for the one before.
+    /// Starts `count` masters without nodes, with their data directories in `folder`. Each master joins once `wait` has returned for the
+    /// previous one.
     pub async fn masters(
         program: &Path,
         folder: &Path,

@@ -20,7 +20,8 @@ use crate::wait::eventually;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The size of the data disk of a master that runs no pods. That disk is in memory.
 const MASTER_DISK_BYTES: u64 = 1 << 30;
-/// The disk of a node is an ext4, since containerd needs overlays. So is any disk that can lose power.
+/// The size of a node's disk, in bytes. The disk is ext4, because containerd needs overlay mounts. Every disk that can simulate a power
+/// loss is ext4 too.
 const NODE_DISK_BYTES: u64 = 2 << 30;
 
 /// A host with a Xebec process and its data. Its containers are removed when it is dropped.
@@ -85,7 +86,8 @@ impl Machine {
         })
     }
 
-    /// Prepares a machine for fault injection, with a disk that can be full or slow and a clock that can jump. It has no arguments yet.
+    /// Prepares a machine for fault injection, with a disk that can be full or slow and a clock that can jump. The command-line arguments
+    /// of its process are left empty.
     pub(crate) fn for_faults(host: Host, planned: &Planned) -> Result<Self> {
         let (directory, program) = (tempfile::tempdir()?, binary()?);
         let (slow_fsync, clock_offset) = (built(SLOW_FSYNC)?, built(CLOCK_OFFSET)?);
@@ -216,7 +218,8 @@ impl Drop for Machine {
     }
 }
 
-/// Removes what an agent in the test's own network left behind: containers, mounts, networks.
+/// Removes the containers, mounts and networks that the agent with this data directory has left behind. It is for agents that ran in the
+/// test's own network namespace.
 pub fn clean_data(data_dir: &Path) {
     purge(Command::new, data_dir);
 }

@@ -1,4 +1,5 @@
-//! A network of hosts on one machine: a bridge with network namespaces, which needs root, or addresses of loopback.
+//! A test network of several hosts on one machine. The hosts are either network namespaces on a bridge, which needs root, or different
+//! loopback addresses.
 
 use std::mem::ManuallyDrop;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -23,7 +24,8 @@ const PROCESS_RANGE: [u8; 2] = [172, 30];
 /// The counter that numbers the networks in this sandbox.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
-/// A /24 that hosts are plugged into. The caller has its first address. It is removed when dropped.
+/// A /24 test network to which hosts are connected. The calling process has the network's first address. The network is removed when this
+/// value is dropped.
 pub struct Network {
     /// The name of the network's bridge; `None` for a network on loopback.
     bridge: Option<String>,
@@ -75,7 +77,7 @@ impl Network {
         ManuallyDrop::new(Self { bridge, prefix })
     }
 
-    /// The name of the bridge; none on loopback.
+    /// Returns the name of the test network's bridge, or `None` if the network uses the loopback interface.
     pub fn bridge(&self) -> Option<&str> {
         self.bridge.as_deref()
     }
@@ -189,7 +191,8 @@ fn remove_abandoned() -> Result<()> {
     remove_named(|name| owner(name).is_some_and(|id| !Path::new(&format!("/proc/{id}")).exists()))
 }
 
-/// Returns a third address byte for this process, chosen so that concurrent processes get different ones.
+/// Returns the third byte of the IPv4 addresses of this process's test network. It is derived from the process id, so that concurrent
+/// processes usually get different ranges.
 fn process_byte() -> u8 {
     (std::process::id() % 200) as u8
 }

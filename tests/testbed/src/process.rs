@@ -142,7 +142,7 @@ pub(crate) fn spawn(command: &mut Command, log: &Path) -> Result<Child> {
         .with_context(|| format!("cannot start {command:?}"))
 }
 
-/// The last lines of a log; nothing if it cannot be read.
+/// Returns the last `count` lines of a log file, or an empty string if it cannot be read.
 pub fn tail(log: &Path, count: usize) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();

@@ -1,4 +1,4 @@
-//! Processes that are no children of the caller, such as those of pods, found by their network namespace or their environment.
+//! Finds processes that are not children of the caller, such as those of pods, by their network namespace or their environment variables.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// One process. It may end at any moment: then it has no name, no namespace and no variables.
+/// The PID of a process. The process may exit at any moment, after which its name, namespace and environment variables can no longer be
+/// read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId(pub i32);
 

@@ -11,7 +11,8 @@ use crate::command::run;
 /// The commits of all releases, oldest first.
 pub const RELEASES: [&str; 4] = ["3386ab4", "e5104f9", "118910e", "6a710e88"];
 
-/// The binary of the last release, from which a running cluster is upgraded.
+/// Unpacks the binary of the latest release into `directory` and returns its path, for tests that upgrade from that release. Returns `None`
+/// if the external test data is missing.
 pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
     released_at(RELEASES[RELEASES.len() - 1], directory)
 }

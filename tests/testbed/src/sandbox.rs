@@ -1,4 +1,5 @@
-//! Keeps tests off the host: nextest starts each one through `scripts/sandbox.sh`, in namespaces of its own. Chaos enters it by itself.
+//! Keeps tests from changing the host. nextest starts each test through `scripts/sandbox.sh`, which gives it its own Linux namespaces. The
+//! `chaos` program enters the sandbox by itself.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -33,7 +34,7 @@ pub fn enter() -> Result<()> {
     restart_in("sandbox.sh")
 }
 
-/// Replaces this process with the same command under `scripts/fail-on-panic.sh`, which the sandbox script also includes.
+/// Re-executes this process under `scripts/fail-on-panic.sh`, unless it already runs under that script, as it does in the sandbox.
 pub fn fail_on_panic() -> Result<()> {
     if std::env::var_os("XEBEC_PANIC_LOG").is_some() {
         return Ok(());

@@ -81,7 +81,7 @@ impl StoreCluster {
         self.start_with(at, self.program.command()?)
     }
 
-    /// Starts a member with another program.
+    /// Starts the member at index `at` with `command` instead of the default program. The member's flags are appended to the command.
     pub fn start_with(&mut self, at: usize, mut command: Command) -> Result<()> {
         let data = self.data(at);
         let member = &mut self.members[at];
@@ -154,7 +154,8 @@ impl StoreCluster {
         Ok(())
     }
 
-    /// The members as etcdctl lists them: name, and whether it is a learner.
+    /// Runs `etcdctl member list` against the member with index `at`. Returns each listed member's name, and the text that says whether it
+    /// is a learner.
     pub fn list(&self, at: usize) -> Result<BTreeSet<(String, String)>> {
         let printed = self.etcdctl(&[at], "member list")?;
         let fields = |line: &str| -> Vec<String> { line.split(", ").map(str::to_owned).collect() };

@@ -150,7 +150,8 @@ struct Link {
     round_trip: Duration,
 }
 
-/// Returns the quality of the path between the machines `a` and `b`, which the worst fault of either machine decides.
+/// Returns the packet loss and the delay of the network path between the machines `a` and `b`. Each is the worst that a fault of either
+/// machine causes.
 fn link(faults: &[(usize, Fault)], a: usize, b: usize) -> Link {
     let mut link = Link::default();
     let at_an_end = |index: usize| a != b && (index == a || index == b);
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_has_the_worst_faults_of_its_two_ends() {
+    fn a_link_between_two_machines_combines_the_worst_network_faults_of_both() {
         let faults = [
             (0, Fault::Partition),
             (1, Fault::Loss { percent: 15 }),

@@ -8,13 +8,13 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the interval before the next poll, which grows with the time waited. Most polls start a kubectl, whose CPU time the concurrent
-/// tests need.
+/// Returns the interval before the next poll, which grows with the time waited. The interval grows because most polls start a kubectl
+/// process, which takes CPU time away from the tests that run concurrently.
 fn poll_interval(waited: Duration) -> Duration {
     (waited / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
-/// Waits until `condition` returns Ok; its last error is the failure.
+/// Calls `condition` repeatedly until it returns `Ok`. If `timeout` passes first, it fails with the last error of `condition`.
 pub fn eventually<T>(
     what: &str,
     timeout: Duration,
@@ -50,7 +50,8 @@ pub async fn eventually_async<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Polls twice a second until `ask` returns Ok, for callers that measure how long that takes. Its last error is the failure.
+/// Calls `ask` twice a second until it returns `Ok`, and returns that value. The fixed interval suits callers that measure how long the
+/// wait takes. After `limit`, it fails with the last error of `ask`.
 pub async fn until<T>(limit: Duration, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + limit;
     loop {

@@ -1,6 +1,6 @@
-//! The short form of the chaos tests, five minutes in all: store members under mixed faults with a fixed seed and a fresh one, whole
-//! masters with a fixed seed, store leaders that are killed, members that lose power, and proof that the checkers find bugs. The long forms
-//! are described in docs/development/README.md.
+//! Runs short versions of the chaos tests, in five minutes in all. They cover store members under mixed faults, with a fixed seed and a new
+//! one; whole masters, with a fixed seed; killed store leaders; and members that lose power. They also prove that the checkers find bugs.
+//! The long versions are described in docs/development/README.md.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ fn chaos(flags: &[&str]) -> Result<()> {
 /// Checks that the benchmarks' servers exit by themselves, because a server that is killed writes no profile. This is the short form of the
 /// training in `packaging/training.sh`.
 #[test]
-fn benchmark_servers_exit_by_themselves() -> Result<()> {
+fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()> {
     for load in [
         "api --only=create --operations=100",
         "store --only=put-100 --seconds=0.1",
@@ -78,10 +78,11 @@ fn a_small_fleet_is_created_rolled_and_removed_on_three_masters() -> Result<()> 
     contains(&std::fs::read_to_string(plot)?, "xebec, 3 masters")
 }
 
-/// Shows that the checkers work: in a store with a planted bug, each checker that exists for that bug finds it. The tests below show that
-/// they find nothing without a bug. `scripts/build-planted-bugs.sh` builds that store.
+/// Checks that the checkers work: when the store has a deliberately planted bug, every checker that is meant to detect that bug finds it.
+/// The tests below show that the checkers find nothing in a store without a bug. `scripts/build-planted-bugs.sh` builds the store with the
+/// planted bugs.
 #[test]
-fn every_planted_bug_is_found() -> Result<()> {
+fn the_chaos_checkers_detect_every_deliberately_injected_store_bug() -> Result<()> {
     let store = format!("--program={}", built("planted-bugs")?.display());
     let printed = run_chaos("planted", &[&store, "--only-bugs"])?;
     ensure!(printed.matches("found by ").count() == 4, "{printed}");
@@ -99,7 +100,7 @@ fn store_guarantees_hold_under_faults_with_a_fresh_seed() -> Result<()> {
 }
 
 #[test]
-fn guarantees_of_whole_masters_hold_under_faults() -> Result<()> {
+fn consistency_guarantees_hold_for_a_cluster_of_masters_under_faults() -> Result<()> {
     // Fewer calls: a master has more to do for each.
     chaos(&[
         "--level=cluster",
@@ -109,10 +110,10 @@ fn guarantees_of_whole_masters_hold_under_faults() -> Result<()> {
     ])
 }
 
-/// Checks that killing leaders loses no write, and that time never goes backwards. How long writes stall depends on the machine, and is
-/// checked only by the long form.
+/// Checks that killing leaders loses no write, and that time never goes backwards. How long writes stall depends on the machine, so only
+/// the long-running variant of this test checks that.
 #[test]
-fn killing_leaders_loses_no_write_and_time_never_goes_backwards() -> Result<()> {
+fn killing_leaders_loses_no_write_and_revisions_never_go_backwards() -> Result<()> {
     let flags = ["--level=store", "--runs=2", "--write-limit=0"];
     let printed = run_chaos("failover", &flags)?;
     contains(&printed, "2 runs")?;
@@ -137,7 +138,8 @@ fn a_lost_or_damaged_file_loses_nothing_acknowledged() -> Result<()> {
 }
 
 #[test]
-fn procedures_of_the_manual_change_only_what_they_announce() -> Result<()> {
+fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_change() -> Result<()>
+{
     let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
     let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];
     contains(

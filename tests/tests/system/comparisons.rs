@@ -1,6 +1,8 @@
-//! Xebec responds as upstream's programs did when they were recorded, except where the manual lists a difference. Needs root.
+//! Tests that Xebec's responses match the recorded responses of upstream's programs, except where the manual lists a difference. Needs
+//! root.
 //!
-//! Each comparison is a script in `comparisons/`. `XEBEC` names another binary, and `COMPARISONS_RECORD` records upstream again.
+//! Each comparison is a script in `comparisons/`. The environment variable `XEBEC` names another binary to test, and `COMPARISONS_RECORD`
+//! records upstream's responses again.
 
 use std::path::PathBuf;
 
@@ -18,8 +20,8 @@ fn compare(subject: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the comparison script for `subject` against Xebec's control plane. It never records the controllers' scenarios, which the long
-/// tests record separately, all in one run.
+/// Runs the comparison script for `subject` against Xebec's control plane. For the subject `controllers` it ignores `COMPARISONS_RECORD`,
+/// because the long tests record those scenarios separately, all in one run.
 fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
     ensure_root_in_sandbox()?;
     let script = format!("tests/tests/system/comparisons/compare_{subject}.py");
@@ -50,7 +52,7 @@ fn controllers_reach_the_same_states_as_upstream_after_a_leader_change() -> Resu
 }
 
 #[test]
-fn tls_peers_are_accepted_or_rejected_as_by_go() -> Result<()> {
+fn tls_peers_are_accepted_or_rejected_as_gos_tls_library_does() -> Result<()> {
     compare("tls")
 }
 

@@ -1,4 +1,5 @@
-//! Command lines and configuration files of the kinds that k3s' documentation shows: each starts a cluster, or says what to change.
+//! Tests Xebec with command lines and configuration files like those in the k3s documentation. Each must either start a cluster, or fail
+//! with an error that says what to change.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
@@ -11,7 +12,7 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A directory with files, in which a shell runs lines where `k3s` is Xebec.
+/// A temporary directory with test files, in which shell commands are run with `k3s` resolving to the Xebec binary.
 struct Folder(tempfile::TempDir);
 
 /// A master without a node, on loopback.

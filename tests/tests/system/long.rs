@@ -1,4 +1,4 @@
-//! The parts of `make test-long`, one module each. `make test` leaves them out.
+//! The long-running tests, with one module for each part of `make test-long`. `make test` does not run them.
 
 mod cargo_install;
 mod clients;

@@ -1,4 +1,4 @@
-//! The commands of the README and the manual, run as written.
+//! Tests that run the commands of the README and the manual as they are written there.
 
 mod pages;
 mod readme;

@@ -1,4 +1,4 @@
-//! Several masters, joining, certificates and snapshots.
+//! System tests of clusters with several masters, and of joining, certificates and snapshots.
 
 mod ca_rotation;
 pub(crate) mod continuous_backup;

@@ -1,4 +1,5 @@
-//! `xebec migrate`: the plan for a machine of k3s, and the retirement of k3s' add-ons. `tests/migrate/` moves whole machines.
+//! Tests `xebec migrate`: the plan that it makes for a k3s machine, and the retirement of the k3s add-ons. The tests in `tests/migrate/`
+//! migrate whole machines.
 
 use std::fs;
 use std::process::Command;
@@ -116,7 +117,7 @@ items:
 "#;
 
 #[test]
-fn claims_for_local_path_work_and_the_addons_of_k3s_are_retired() -> Result<()> {
+fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let shows = |command: &str, part: &str| {

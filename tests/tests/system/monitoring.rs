@@ -1,4 +1,4 @@
-//! Prometheus reads a cluster through the shipped manifests; the shipped alerts and dashboard work. Needs root.
+//! Tests that Prometheus can scrape a cluster with the shipped manifests, and that the shipped alerts and dashboard work. Needs root.
 
 pub mod cluster;
 pub mod prometheus;
@@ -27,7 +27,7 @@ fn data(file: &str) -> PathBuf {
         .join(file)
 }
 
-/// The lines of a file beside the test, without comments.
+/// Returns the lines of a test data file, without empty lines and comments.
 pub fn lines(file: &str) -> Result<Vec<String>> {
     let all = std::fs::read_to_string(data(file))?;
     let lines = all

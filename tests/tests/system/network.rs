@@ -1,4 +1,4 @@
-//! The network: policies, load balancers, the paths between nodes, both address families, DNS.
+//! System tests of the network: NetworkPolicies, load balancers, the paths between nodes, both IP families, and DNS.
 
 mod addresses;
 mod dns;

@@ -1,4 +1,5 @@
-//! The packages in the folder that `XEBEC_PACKAGES` names: those of `scripts/build-test-packages.sh`, or of `make package`.
+//! Tests the Xebec packages in the directory that `XEBEC_PACKAGES` names. They are built by `scripts/build-test-packages.sh` or by `make
+//! package`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -78,8 +79,8 @@ impl Packages {
     }
 }
 
-/// Checks that the packages are intact, and that the installer accepts only intact ones. This is the short form of the packaging test, for
-/// the gate. The installer downloads from loopback, and the package manager only records what it is given.
+/// Checks that the packages are intact, and that the installer accepts only intact ones. This is a short form of the full packaging test,
+/// for the CI gate. The installer downloads from loopback, and a fake package manager only records its arguments.
 #[test]
 fn packages_are_intact_and_the_installer_accepts_only_intact_ones() -> Result<()> {
     let scratch = tempfile::tempdir()?;

@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 /// How long any response may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The headers of a user who has only the permissions that everybody has.
+/// The impersonation headers for a user who has only the permissions that every authenticated user has.
 pub const NOBODY: [(&str, &str); 2] = [
     ("impersonate-user", "nobody"),
     ("impersonate-group", "system:authenticated"),
@@ -33,7 +33,7 @@ pub struct Client {
     pub port: u16,
 }
 
-/// A response that was read.
+/// An HTTP response whose body has been read completely.
 #[derive(Debug)]
 pub struct Reply {
     pub status: StatusCode,

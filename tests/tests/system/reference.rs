@@ -1,6 +1,8 @@
-//! The reference cluster: real programs and their clients on five machines, while an operator's steps and faults happen. Needs root.
+//! The reference cluster test. It runs real programs and their clients on five machines, while it performs a sequence of administrative
+//! steps and faults. Needs root.
 //!
-//! Each step names the parts that it interrupts. Whatever else a client, a pod, a node or a log shows is a finding, and fails the run.
+//! Each step declares which parts of the cluster it is expected to interrupt. Any other disruption that a client, a pod, a node or a log
+//! shows fails the run.
 
 mod clients;
 mod findings;
@@ -34,9 +36,9 @@ pub struct Settings {
     pub build: PathBuf,
     /// The binary that the cluster begins with. Without one, it begins with `build`.
     pub release: Option<PathBuf>,
-    /// A folder of images (`*.tar`) and manifests (`*.yaml`).
+    /// A folder with additional programs to run in the cluster, as image archives (`*.tar`) and manifests (`*.yaml`).
     pub further_programs: Option<PathBuf>,
-    /// How long the steps are repeated. Each step runs at least once.
+    /// How long the test keeps repeating its steps, which are operator actions and faults. Each step runs at least once.
     pub duration: Duration,
 }
 

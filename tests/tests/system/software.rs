@@ -1,6 +1,6 @@
-//! Runs commonly installed software that knows nothing of Xebec as pods, and kills the leader of three masters under it. The software is an
-//! operator in Python (kopf), which a Helm chart installs with its CRD, its webhook and its hooks; an operator in Rust (kube), which
-//! installs its own CRD in two versions; Prometheus; and PostgreSQL under Patroni. Needs root.
+//! Runs commonly installed software that was not written for Xebec as pods, and kills the leader of the three masters while it runs. The
+//! software is: an operator in Python (kopf), which a Helm chart installs with its CRD, its webhook and its hooks; an operator in Rust
+//! (kube), which installs its own CRD in two versions; Prometheus; and PostgreSQL under Patroni. Needs root.
 
 mod fleet;
 mod harbor;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use tests::{Host, Kubectl, Machine, Network, from_conda, ready_nodes, run, token, xebec};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
@@ -21,7 +21,8 @@ const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 type Step = fn(&Kubectl) -> Result<()>;
 type Software = (&'static str, Step, Step);
 
-/// The checks of each program, before and after the leader is killed.
+/// The third-party programs under test. Each has its name, a check that runs before the leading master is killed, and a check that runs
+/// afterwards.
 const SOFTWARE: [Software; 4] = [
     ("fleet", fleet::works, fleet::goes_on),
     ("harbor", harbor::works, harbor::goes_on),
@@ -77,7 +78,8 @@ fn installed_software_keeps_working_when_the_leading_master_is_killed() -> Resul
     all(|(name, _, goes_on)| (name, goes_on), &kubectls[1..])
 }
 
-/// Runs `step` for all programs concurrently, because each mostly waits, and distributes them over `masters` in turn.
+/// Runs `step` for all tested programs. The steps run concurrently, because each spends most of its time waiting. They are distributed over
+/// `masters` round-robin.
 fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Result<()> {
     std::thread::scope(|scope| {
         let steps = SOFTWARE.map(step).into_iter().zip(masters.iter().cycle());
@@ -91,7 +93,8 @@ fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Resul
     })
 }
 
-/// The directories of the programs that containers get from the node: Python, and what came from conda-forge.
+/// Returns the two directories of programs that are mounted from the node into containers: the Python installation, and the programs from
+/// conda-forge.
 fn programs() -> Result<(String, String)> {
     let prefix = "import sys; print(sys.base_prefix, end=\"\")";
     let python = run(Command::new("python3").args(["-c", prefix]), "")?.ok()?;

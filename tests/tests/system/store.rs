@@ -1,4 +1,4 @@
-//! `xebec store` as clients and tools of etcd use it.
+//! Tests of `xebec store` with the clients and tools of etcd.
 
 mod backup;
 mod basics;

@@ -47,7 +47,8 @@ impl Home {
         self.0.path().join(name)
     }
 
-    /// Returns a command that runs `program` in this home, as the test's own user instead of the non-root user.
+    /// Returns a command that runs `program` with the arguments in `words` and with this directory as its `HOME`. It runs as the user that
+    /// runs the test, and does not switch to the non-root user.
     fn privileged(&self, program: impl AsRef<Path>, words: &str) -> Command {
         let mut command = Command::new(self.path(program));
         command
@@ -71,7 +72,7 @@ impl Home {
         command
     }
 
-    /// Runs a program that must fail with this in its message.
+    /// Runs `program` with the arguments in `words`, and checks that it fails and that its standard error contains `message`.
     fn refuses(&self, program: impl AsRef<Path>, words: &str, message: &str) -> Result<()> {
         let output = tests::run(&mut self.command(program, words), "")?;
         ensure!(!output.success, "{words} has succeeded");
@@ -82,7 +83,7 @@ impl Home {
         Run::start(self.command("xebec", &format!("run {flags}")))
     }
 
-    /// Checks that no process has this home, and that no temporary file is left.
+    /// Checks that no running process uses this test home directory, and that no temporary file is left in it.
     fn is_clean(&self) -> Result<()> {
         self.has_no_process()?;
         let left = Vec::from_iter(fs::read_dir(self.path("tmp"))?);
@@ -104,7 +105,7 @@ impl Home {
     }
 }
 
-/// A running `xebec run`, whose command succeeds when its input is closed.
+/// A running `xebec run` process. The command that it runs exits successfully when its standard input is closed.
 struct Run {
     child: Child,
     kubectl: Kubectl,

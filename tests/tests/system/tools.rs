@@ -32,7 +32,8 @@ const COMMANDS: [(&str, &str); 9] = [
     ("report -", "leader"),
 ];
 
-/// A home directory, and files that `xebec` sees in `/etc/xebec`.
+/// A temporary directory that simulates a user's machine. It is the home directory for `xebec` commands, and holds the files that they see
+/// in `/etc/xebec`.
 struct Workstation(tempfile::TempDir);
 
 impl Workstation {

@@ -1,4 +1,5 @@
-//! The page in headless Chromium, the report and `xebec status`, on a cluster whose workloads fail in the usual ways. Needs root.
+//! Tests of the web page (in headless Chromium), the report and `xebec status`, on a cluster whose workloads fail in common ways. They need
+//! root.
 
 use std::fs;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const CAUSES: [&str; 6] = [
     "\"missing\" not found",
 ];
 
-/// Runs a script of `ui/`, and prints what it printed.
+/// Runs the Playwright script `script` from `ui/` against `cluster`, and prints the script's output.
 pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
     let script = format!("tests/tests/system/ui/{script}");
     let mut python = python(&script, Some("playwright"))?;
@@ -36,7 +37,7 @@ fn web_page_shows_who_changed_what() -> Result<()> {
 }
 
 #[test]
-fn web_page_report_and_status_say_why_workloads_do_not_run() -> Result<()> {
+fn web_ui_and_the_report_and_status_commands_explain_why_workloads_do_not_run() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&["--etcd-snapshot-schedule-cron=@every 10s"])?;
     let (kubectl, kubeconfig) = (cluster.kubectl()?, cluster.kubeconfig());
     let workloads = fs::read_to_string(repository().join("tests/tests/system/ui/workloads.yaml"))?;

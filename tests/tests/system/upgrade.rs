@@ -1,4 +1,4 @@
-//! Data, nodes and masters of released versions.
+//! Tests of upgrades from released versions: of their data, their nodes and their masters.
 
 mod data;
 mod nodes;

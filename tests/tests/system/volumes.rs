@@ -1,4 +1,4 @@
-//! Persistent volumes, built in and through CSI.
+//! Tests of persistent volumes, both the built-in ones and those from CSI drivers.
 
 mod csi;
 mod databases;

@@ -27,7 +27,7 @@ pub enum Verb {
 
 pub struct Client {
     connections: Vec<Connection>,
-    /// Requests that had to be repeated.
+    /// The number of requests that had to be retried.
     pub retries: AtomicU64,
 }
 

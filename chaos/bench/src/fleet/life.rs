@@ -123,8 +123,8 @@ impl Life<'_> {
         Ok(step)
     }
 
-    /// Polls until `done` returns true. The slower a poll is, the longer the pause after it, so that the server spends its time on the
-    /// fleet.
+    /// Polls until `done` returns true. The slower a poll is, the longer the pause after it, so that the polls take little of the server's
+    /// time away from the benchmark's load.
     async fn wait(&self, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
         loop {
             self.kubelets.check()?;

@@ -46,7 +46,8 @@ pub fn quota() -> String {
         .to_string()
 }
 
-/// The disruption budget and the NetworkPolicy of a Deployment, with the paths of their collections.
+/// Returns the PodDisruptionBudget and the NetworkPolicy for the Deployment `name`. Each is a pair of the API path of its collection and
+/// its JSON.
 pub fn guards(name: &str) -> [(&'static str, String); 2] {
     let own = json!({"matchLabels": {"app": name}});
     [

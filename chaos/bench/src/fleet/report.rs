@@ -1,4 +1,4 @@
-//! The results of the fleet benchmark: their file and their table.
+//! Stores the results of the fleet benchmark in a file, and formats them as a table.
 
 use std::fmt;
 use std::path::Path;

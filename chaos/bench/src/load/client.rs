@@ -1,4 +1,5 @@
-//! Requests as client-go sends them: with a program's name, which becomes the field manager, and repeated after a 429.
+//! Sends requests as client-go does: each carries the name of the simulated program, which becomes the field manager, and is retried after
+//! a 429 response.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,10 +20,10 @@ use crate::messages::{self, Object};
 const ATTEMPTS: usize = 120;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// One of the programs that a load simulates.
+/// One API client that the benchmark's load simulates, with its connection to the server.
 pub struct Program<'a> {
     pub(super) connection: Connection,
-    /// The latency of all programs' requests, in microseconds.
+    /// The histogram of request latencies in microseconds, which all simulated programs share.
     pub(super) latency: &'a Mutex<Histogram<u64>>,
 }
 
@@ -112,7 +113,8 @@ impl Program<'_> {
     }
 }
 
-/// Returns a successful response, whose body is still to be read.
+/// Sends a request, and retries it while the server responds with 429. Returns the successful response, whose body has not been read yet.
+/// Any other status is an error.
 pub async fn send(
     to: &Connection,
     method: Method,

@@ -1,11 +1,13 @@
-//! The cost of a real day: what an idle server costs, plus the cost of each kind of write times its daily number.
+//! Estimates what a server costs in a day of real use: the cost of an idle server, plus the cost of each kind of write multiplied by its
+//! daily count.
 
 use super::report::{Role, Run, Step};
 use crate::store::report::{row, table};
 
 const SECONDS_A_DAY: usize = 86_400;
 
-/// One item of a day's cost: a kind of write or an idle second, with its daily count and its CPU and disk cost each time.
+/// One item of the daily resource cost: either one kind of write or one idle second. It has the number of occurrences per day, and the CPU
+/// time and disk writes of each occurrence.
 #[derive(Debug, PartialEq)]
 struct Share {
     name: String,
@@ -14,8 +16,9 @@ struct Share {
     written_mb_each: f64,
 }
 
-/// Returns the shares of the day, or none if the load has no idle step. What an idle server would have used during a step is not
-/// counted for its writes, or the day would include it twice.
+/// Returns the items of a day's cost: one for an idle second, and one for each kind of write. The list is empty if the load has no idle
+/// step. What an idle server would have used during a step is subtracted from the cost of the step's writes, so that it is not counted
+/// twice.
 fn shares(steps: &[Step]) -> Vec<Share> {
     let Some(idle) = steps.iter().find(|step| step.role == Role::Idle) else {
         return Vec::new();
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_costs_what_its_step_used_beyond_an_idle_server() {
+    fn cost_per_write_excludes_what_an_idle_server_would_have_used_in_the_same_time() {
         let step = |role, seconds, cpu_seconds, written_mb| Step {
             role,
             seconds,

@@ -6,7 +6,8 @@ use anyhow::{Context, Result, ensure};
 use testbed::output_async;
 use tokio::process::Command;
 
-/// Returns the command to put before the server's. It counts nothing until [`count`] is first called, so that the start is quicker.
+/// Returns the valgrind command line to put in front of the server's command line. Valgrind counts no instructions until [`count`] is first
+/// called, so that the server starts faster.
 pub fn valgrind(folder: &Path) -> Result<Vec<String>> {
     std::process::Command::new("valgrind")
         .arg("--version")

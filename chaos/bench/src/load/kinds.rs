@@ -1,4 +1,4 @@
-//! The custom resources of five common operators, with the fields and sizes that they have in a cluster at work.
+//! The custom resources of five common operators, with the fields and sizes that they have in a real cluster.
 
 use anyhow::Result;
 use serde_json::{Map, Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::objects::{hash, new_time};
 use super::{NAMESPACE, Program};
 
-/// A kind of custom resource. Its objects differ by their number.
+/// A kind of custom resource that the load creates. The spec and status of each object are generated from the object's number.
 pub struct Kind {
     pub group: &'static str,
     pub version: &'static str,
@@ -28,7 +28,7 @@ pub const ALL: [&Kind; 5] = [
 /// The number of values of the label `shard`.
 pub const SHARDS: usize = 4;
 
-/// Argo CD's Application.
+/// The kind `Application` of Argo CD.
 pub const APPLICATION: Kind = Kind {
     group: "argoproj.io",
     version: "v1alpha1",
@@ -44,7 +44,7 @@ pub const APPLICATION: Kind = Kind {
     status: application_status,
 };
 
-/// Flux's Kustomization.
+/// The kind `Kustomization` of Flux.
 pub const KUSTOMIZATION: Kind = Kind {
     group: "kustomize.toolkit.fluxcd.io",
     version: "v1",
@@ -81,7 +81,7 @@ pub const CERTIFICATE: Kind = Kind {
     },
 };
 
-/// CloudNativePG's Cluster.
+/// The custom resource `Cluster` of the operator CloudNativePG.
 pub const DATABASE: Kind = Kind {
     group: "postgresql.cnpg.io",
     version: "v1",
@@ -156,7 +156,7 @@ impl Kind {
         json!({"apiVersion": api_version, "kind": self.kind, "metadata": {"name": format!("s{number}")}})
     }
 
-    /// Applies an object, and gives it its status.
+    /// Applies the object of this kind that has the given `number`, and then writes its status.
     pub async fn install(&self, by: &Program<'_>, number: usize) -> Result<()> {
         let mut object = self.bare(number);
         object["metadata"]["labels"] = json!({"app.kubernetes.io/part-of": team(number), "shard": format!("s{}", number % SHARDS)});
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn applications_are_as_large_as_real_ones() {
+    fn generated_application_statuses_are_as_large_as_real_ones() {
         let kilobytes = |number| application_status(number).to_string().len() / 1000;
         assert!((6..10).contains(&kilobytes(0)), "{}", kilobytes(0));
         assert!((55..80).contains(&kilobytes(9)), "{}", kilobytes(9));

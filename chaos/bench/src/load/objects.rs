@@ -64,7 +64,7 @@ pub fn pod(name: &str, app: usize) -> Value {
     })
 }
 
-/// Records the Event of a reconciliation, and returns its path.
+/// Creates an Event like the one that a controller records after a successful reconciliation, and returns the Event's API path.
 pub async fn record_event(session: &Session, number: usize) -> Result<String> {
     const REPORTER: &str = "kustomize-controller";
     let subject = format!("s{}", number % 100);
@@ -101,7 +101,8 @@ pub async fn record_event(session: &Session, number: usize) -> Result<String> {
     Ok(format!("{events}/{name}"))
 }
 
-/// The Leases of leader election. A holder sends back the object of its last response, with another time.
+/// The leader election Leases that the load renews. As a real holder does, each renewal sends the object from the previous response with a
+/// new time.
 pub struct Leases {
     acquired: Time,
     /// The encoded metadata of each Lease.
@@ -130,7 +131,7 @@ impl Leases {
         Ok(leases)
     }
 
-    /// Renews the Lease whose turn it is.
+    /// Renews one of the Leases. `turn` is a counter that selects them in round-robin order.
     pub async fn renew(&self, session: &Session, turn: usize) -> Result<()> {
         let at = turn % self.metadata.len();
         let path = format!("{}/operator-{at}?timeout=5s", Self::collection());

@@ -41,7 +41,7 @@ pub struct Session {
     pub size: Size,
     pids: Vec<u32>,
     counts_instructions: bool,
-    /// Connection `n` goes to master `n` modulo the number of masters.
+    /// The connections to the masters. Connection `n` goes to master `n` modulo the number of masters.
     connections: Vec<Connection>,
     _keep_alive: Vec<Response<Incoming>>,
     latency: Mutex<Histogram<u64>>,
@@ -85,7 +85,8 @@ impl Session {
         &self.connections[number % self.connections.len()]
     }
 
-    /// Returns a program that asks for JSON, as clients of custom resources do. `number` chooses its connection.
+    /// Returns a simulated client program that requests JSON, as clients of custom resources do. `number` selects the connection that it
+    /// uses.
     pub fn dynamic(&self, name: &'static str, number: usize) -> Program<'_> {
         Program {
             connection: self.connection(number).named(name),
@@ -93,7 +94,8 @@ impl Session {
         }
     }
 
-    /// Returns a program that asks for protobuf, as clients of built-in kinds do.
+    /// Returns a simulated client program called `name` that uses the connection `number`. It requests protobuf responses, as typed clients
+    /// of built-in kinds do.
     pub fn typed(&self, name: &'static str, number: usize) -> Program<'_> {
         Program {
             connection: self.connection(number).named(name).accepting(PROTOBUF),
@@ -149,8 +151,8 @@ impl Session {
         self.paced(count, f64::INFINITY, work).await
     }
 
-    /// Starts the work `per_second` times a second. It overlaps only if the server is too slow for that, and then only for
-    /// numbers that differ by less than eight.
+    /// Calls `work` with each number in `0..count`, starting `per_second` calls per second. Calls overlap only if the server is too slow
+    /// for that rate, and then only if their numbers differ by less than eight.
     pub async fn paced(
         &self,
         count: usize,
@@ -162,7 +164,7 @@ impl Session {
         self.drive(clients, count, per_second, work).await
     }
 
-    /// As [`Session::paced`], but the work never overlaps, so no two of its writes share a sync.
+    /// Calls `work` like [`Session::paced`], but the calls never overlap, so no two of their writes share a disk sync.
     pub async fn alone(
         &self,
         count: usize,
@@ -190,7 +192,7 @@ impl Session {
         all.buffered(clients).try_collect().await
     }
 
-    /// Measures a step in which no client does anything.
+    /// Runs and measures a benchmark step in which all clients are idle for `seconds`.
     pub async fn idle(&self, seconds: usize) -> Result<()> {
         let wait = async {
             sleep(Duration::from_secs(seconds as u64)).await;
@@ -203,7 +205,7 @@ impl Session {
         self.step_as(Role::Plain, name, work).await
     }
 
-    /// Measures the work and the delivery of its events.
+    /// Runs `work` as the benchmark step `name`, and measures it until the watch events that it causes have been delivered.
     pub async fn step_as(
         &self,
         role: Role,

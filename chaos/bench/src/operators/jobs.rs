@@ -21,7 +21,8 @@ use crate::load::{NAMESPACE, Session};
 const NODES: usize = 3;
 /// How long a pod runs. A Job controller batches its work for a shorter time, so it sees every state.
 const RUN_TIME: Duration = Duration::from_secs(2);
-/// The longest time without any change of a pod, and from the last pod's removal to the last Job's.
+/// The maximum time that the benchmark waits for the next change of any pod. It also limits the time between the removal of the last pod
+/// and that of the last Job.
 const STALL_LIMIT: Duration = Duration::from_secs(180);
 
 /// Simulated nodes, which stop when this is dropped.

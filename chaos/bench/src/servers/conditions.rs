@@ -27,8 +27,8 @@ const MOST_BATCHES: usize = 250;
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 const WARM_UP_VALUE_BYTES: usize = 200_000;
 
-/// Writes changes until the server's change journal is full and drops the first one. The changes are small, so that the journal has as many
-/// entries as it can hold.
+/// Writes changes until the server's change journal is full and drops the first of these changes. The changes are small, so that the
+/// journal has as many entries as it can hold.
 pub async fn fill_journal(to: &Connection) -> Result<()> {
     let named = |name: &str| Bytes::from(json!({"metadata": {"name": name}}).to_string());
     to.post("/api/v1/namespaces", named("journal")).await?;
@@ -103,8 +103,8 @@ pub async fn warm_up(to: &Connection, megabytes: usize) -> Result<()> {
     rewrite_event(to, values).await.map(drop)
 }
 
-/// Fails unless the server's writes take at least the injected disk `delay`. A static binary and a Go program never call the library that
-/// injects the delay.
+/// Fails unless the server's writes take at least the injected disk `delay`. The delay is injected by a preloaded library, which has no
+/// effect on statically linked binaries and Go programs.
 pub async fn verify_slow_disk(to: &Connection, delay: Duration) -> Result<()> {
     let fastest = rewrite_event(to, (0..20).map(|number| number.to_string())).await?;
     ensure!(

@@ -34,7 +34,7 @@ pub enum Kind {
     ReadModifyWrite,
     /// Puts that 100 watchers receive. The case counts the delivered events.
     Watch,
-    /// Puts at a fixed rate, to measure latency.
+    /// Sends put requests at a fixed rate, to measure their latency.
     OpenLoop,
 }
 
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_cycle_over_the_keys_visits_every_key() {
+    fn benchmark_generates_a_distinct_key_for_every_key_number() {
         let all: std::collections::BTreeSet<_> = (0..KEYS).map(key).collect();
         assert_eq!(all.len() as u64, KEYS);
     }

@@ -29,9 +29,9 @@ pub struct Churn {
     pub stall: Duration,
     /// Slowest single update.
     pub slowest: Duration,
-    /// Bytes of keys and values, newest versions only.
+    /// The total size in bytes of the newest version of every key and value.
     pub live: u64,
-    /// Bytes of keys and values since the last compaction, just before the next: the most history that was kept.
+    /// The peak size of the store's history: the most bytes of keys and values that were written between one compaction and the next.
     pub history: u64,
     /// The peak size of the data directory, in bytes.
     pub largest: u64,

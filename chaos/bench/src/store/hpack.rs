@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// The first index of HPACK's dynamic table, which follows the static table.
 const OWN_TABLE: usize = 62;
-/// The encoded static table indexes of `:method: POST` and `:scheme: http`.
+/// The HPACK encoding of the header `:method: POST` as a static table index. `HTTP` is the same for `:scheme: http`.
 const POST: u8 = 0x83;
 const HTTP: u8 = 0x86;
 /// The prefix of a literal header that is added to the dynamic table. It is combined with the index of the header's name, or with 0 if a
@@ -20,9 +20,11 @@ const INDEXED: u8 = 0x80;
 /// The HPACK encoder state of one connection: the headers that it has sent.
 pub struct Headers {
     address: String,
-    /// The methods whose path header was sent, in the order of sending. The newest header has the smallest table index.
+    /// The gRPC methods whose path header was sent, in the order of sending. Each is paired with the number of headers that were added to
+    /// the HPACK dynamic table before it. The newest header has the smallest table index.
     methods: Vec<(&'static str, usize)>,
-    /// The positions of the headers that are the same for all calls, once they were sent.
+    /// The positions in the HPACK dynamic table of the three headers that are the same for all calls, or `None` until they have been sent
+    /// once.
     others: Option<[usize; 3]>,
     /// The total number of headers that were added to the dynamic table.
     sent: usize,

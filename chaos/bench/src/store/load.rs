@@ -51,7 +51,7 @@ fn empty() -> Histogram<u64> {
     Histogram::new_with_max(LONGEST_MICROS, 3).expect("three digits are allowed")
 }
 
-/// When a round ends and, in an open loop, when its requests are due.
+/// The duration of one round of load and, if it is fixed, the rate at which requests are sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     pub duration: Duration,
@@ -103,7 +103,7 @@ where
     })
 }
 
-/// CPU time of the server since `before`.
+/// Returns the CPU time that the server has used since its total was `before`, or `None` if the server's processes are not known.
 pub fn used(server: &Server, before: Duration) -> Result<Option<Duration>> {
     let used = cpu::cpu_time(&server.pids)?.saturating_sub(before);
     Ok((!server.pids.is_empty()).then_some(used))

@@ -7,7 +7,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets::ASCII_MARKDOWN};
 use super::churn::Churn;
 use super::load::Sample;
 
-/// The medians of one case at one server.
+/// The median results of one benchmark case on one server.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Summary {
     /// The throughput, per second.
@@ -69,7 +69,8 @@ pub fn row(name: &str, cells: impl IntoIterator<Item = String>) -> Vec<Cell> {
     [Cell::new(name)].into_iter().chain(cells).collect()
 }
 
-/// Prints one case: each server, and its ratios to the first.
+/// Prints the benchmark results as a table. For each case it shows the results of every server, and their ratios to those of the first
+/// server.
 pub fn print_cases(results: &[(String, Vec<(String, Summary)>)]) {
     let mut table = table([
         "",

@@ -1,4 +1,4 @@
-//! Watch fan-out: every put is seen by every watcher; a round ends when all have seen all.
+//! Benchmarks watch fan-out, in which every watcher receives every put. A round ends when all watchers have received all of its puts.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -23,7 +23,8 @@ use super::hpack::Headers;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const MESSAGE_HEADER: usize = 5;
-/// The receive window that servers are granted. A stream never exhausts it, and the connection's window is renewed.
+/// The HTTP/2 receive window that the client grants to servers, in bytes. No single stream uses it up, and the connection's window is
+/// replenished.
 const WINDOW: u32 = 16 << 20;
 /// HTTP/2's initial flow control window: the bytes that may be sent before any window update.
 const FIRST_WINDOW: i64 = 65_535;

@@ -39,17 +39,18 @@ const JOB_FIELDS: [&str; 4] = [
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 
-/// The controller's record of what it has done for a HelmChart. It is not stored with the release, whose namespace may be a tenant's.
+/// The controller's record of what it has done for a HelmChart. It is stored apart from the Helm release, because the release's namespace
+/// may belong to a tenant.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
-    /// The API path of the release's revisions.
+    /// The API path of the collection in which Helm stores the release's revisions.
     storage: String,
     /// Whether the release was installed for this HelmChart, by Xebec or by k3s.
     created: bool,
     /// The digest of the inputs that are in effect. It is empty from the start of an upgrade until its success.
     digest: String,
-    /// Whether the release's records were checked, and have been writable only by administrators since then.
+    /// Whether Helm's stored records of the release have been checked, and only administrators have been able to write them since then.
     verified: bool,
 }
 
@@ -299,8 +300,9 @@ impl<'a> Charts<'a> {
         }
     }
 
-    /// Ends an interrupted Helm operation, chooses the next one, and keeps an upgrade from deleting data that the chart no longer renders.
-    /// `has_begun` is true if this controller started the last operation.
+    /// Returns the next Helm operation for the release. It first marks an interrupted operation as failed. Before an upgrade, it protects
+    /// the data objects that the chart no longer renders, so that Helm does not delete them. `has_begun` is true if this controller started
+    /// the last operation.
     async fn prepare(
         &self,
         release: &Release,

@@ -12,7 +12,9 @@ const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CONDITIONS: &str =
     "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
 
-/// Creates the missing CRDs. A CRD that came from k3s only gains `observedGeneration`, unless it is too old to hold conditions.
+/// Creates the HelmChart and HelmChartConfig CRDs if they are missing. An existing CRD that came from k3s only gets the field
+/// `observedGeneration` added to its schema. If the CRD is so old that its schema has no conditions, it is patched with the whole
+/// definition.
 pub async fn ensure(client: &Client) -> Result<(), Status> {
     let api = Api::new(client.clone());
     for (plural, wanted) in PLURALS.into_iter().zip([chart(), config()]) {
@@ -42,7 +44,7 @@ fn add_observed_generation(crd: &mut Value) -> bool {
         })
 }
 
-/// Builds the schema of an object. Each row has the names of several fields, and the schema that they share.
+/// Builds the schema of an object. Each row has the space-separated names of several fields, and the schema that they share.
 fn object(rows: &[(&str, Value)]) -> Value {
     let fields = rows.iter().flat_map(|(names, schema)| {
         names

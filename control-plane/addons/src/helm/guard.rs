@@ -1,7 +1,7 @@
-//! Keeps the users of a release's namespace from steering Helm through the release's records.
+//! Prevents the users of a release's namespace from controlling what Helm does by editing Helm's release records.
 //!
-//! Helm deletes the objects and runs the hooks that those records name, and it does so with the permissions of `cluster-admin`. A check
-//! before each run would leave a race, so an admission policy makes the records writable for administrators only.
+//! Helm deletes the objects and runs the hooks that those records name, and it does so with the permissions of `cluster-admin`. Checking
+//! the records before each run would leave a race, so an admission policy makes them writable for administrators only.
 
 use std::time::Duration;
 
@@ -28,16 +28,18 @@ const POLICY: &str = "xebec-helm-releases";
 /// anyway.
 const IS_ADMINISTRATOR: &str = "authorizer.group('').resource('secrets').namespace('kube-system')\
                                 .check(request.operation.lowerAscii()).allowed()";
-/// The time for all masters to learn of a new binding, and for the writes that they have admitted before to end.
+/// How long to wait after writing the admission policy or its binding, so that all masters learn of it and the writes that they had already
+/// admitted finish.
 const PROPAGATION: Duration = Duration::from_secs(1);
 
-/// The admission policy binding that protects the release records of one HelmChart.
+/// The admission policy binding that lets only administrators write the records in which Helm stores the release of one HelmChart.
 pub struct Guard<'a> {
     client: &'a Client,
     api: &'a Api,
     release: &'a Release,
     name: String,
-    /// Whether the release needs the binding. It does not in the HelmChart's own namespace, whose users are trusted.
+    /// Whether the release needs the admission policy binding. A release in the HelmChart's own namespace does not need it, because the
+    /// users of that namespace are trusted.
     is_needed: bool,
 }
 
@@ -84,7 +86,8 @@ impl<'a> Guard<'a> {
         Ok(had_policy && had_binding)
     }
 
-    /// Creates or corrects an object. Returns whether it already existed with the desired content in `field` of its spec.
+    /// Creates the object `name` with `spec`, or patches it if the field `field` of its spec differs. Returns `true` if the object already
+    /// had the desired content in that field, so that nothing was written.
     async fn put(&self, kind: Kind, name: &str, spec: Value, field: &str) -> Result<bool, Status> {
         let (collection, path) = (collection(kind), format!("{}/{name}", collection(kind)));
         let live = self.api.get_json(&path).await?;
@@ -104,8 +107,8 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// Checks the release records that predate the binding. The records that an upgrade starts from must not name an object that is foreign
-    /// to the release.
+    /// Checks the Helm release records that were written before the admission policy that protects them was bound. Fails if the records
+    /// from which an upgrade starts name an object that does not belong to the release.
     pub async fn verify_records(&self) -> Result<(), ChartError> {
         if !self.is_needed {
             return Ok(());
@@ -157,7 +160,8 @@ fn binding_name(namespace: &str, chart: &str) -> String {
     format!("{POLICY}-{}", digest(&format!("{namespace}/{chart}")))
 }
 
-/// Deletes the binding of a HelmChart that is gone or unmanaged, so that the namespace's users can write the release's records again.
+/// Deletes the admission policy binding that protects the Helm release records of a HelmChart. It is called when the HelmChart is gone or
+/// unmanaged, so that the namespace's users can write those records again.
 pub async fn remove(api: &Api, (namespace, chart): &Key) -> Result<(), Status> {
     delete_binding(api, &binding_name(namespace, chart)).await
 }

@@ -95,7 +95,7 @@ pub struct Inputs {
     /// The names and contents of the files in Helm's working directory.
     pub files: Vec<(String, Vec<u8>)>,
     pub upgrade_flags: Vec<String>,
-    /// The flags for both `helm repo add` and `helm upgrade`.
+    /// The TLS flags, which are passed to both `helm repo add` and `helm upgrade`.
     pub tls_flags: Vec<String>,
     pub repository_flags: Vec<String>,
     /// The repository's password, which Helm reads from its standard input.

@@ -31,7 +31,7 @@ pub struct Release {
     pub driver: &'static str,
 }
 
-/// The Secret or ConfigMap of one revision.
+/// The Secret or ConfigMap that stores one revision of a Helm release.
 pub struct Revision {
     path: String,
     is_secret: bool,

@@ -1,6 +1,7 @@
 //! Reinvocation: a mutating webhook or policy may be called once more if the object was changed after its call.
 //!
-//! Webhooks and policies say whether they want that (`reinvocationPolicy`); all other plugins run again in any case. Pure.
+//! Webhooks and policies say whether they want that (`reinvocationPolicy`). All other plugins run again in any case. This module does no
+//! I/O.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/reinvocation.go`.
 
@@ -23,7 +24,7 @@ struct Calls {
     called: HashSet<String>,
     /// The webhooks or policies to call again in the second round.
     again: HashSet<String>,
-    /// The object as the plugin left it.
+    /// The object as it was after the plugin's last call.
     output: Option<Value>,
 }
 
@@ -45,7 +46,8 @@ impl ReinvocationContext {
         begins
     }
 
-    /// Notes that a plugin starts its calls. If other plugins have changed the object since its last call, that counts as a change.
+    /// Records that a plugin is about to call its webhooks or policies. If other plugins have changed the object since this plugin's last
+    /// call, its webhooks or policies that asked for reinvocation are marked to be called again.
     pub fn enter(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if self.is_reinvocation && !calls.called.is_empty() && calls.output.as_ref() != object {
@@ -69,13 +71,14 @@ impl ReinvocationContext {
         self.plugins.entry(plugin).or_default().changed();
     }
 
-    /// Notes the call of a webhook or policy that asks to be reinvoked. Call this after [`ReinvocationContext::changed`].
+    /// Records that a webhook or policy whose `reinvocationPolicy` asks for reinvocation was called. Call this after
+    /// [`ReinvocationContext::changed`].
     pub fn called(&mut self, plugin: &'static str, id: &str) {
         let calls = self.plugins.entry(plugin).or_default();
         calls.called.insert(id.to_owned());
     }
 
-    /// Notes that a plugin has made all its calls, and the object as it left it.
+    /// Records that `plugin` has finished its calls, and that `object` is the result.
     pub fn leave(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if !self.is_reinvocation && !calls.called.is_empty() {
@@ -92,8 +95,8 @@ mod tests {
 
     const PLUGIN: &str = "webhooks";
 
-    /// Runs a first round in which the webhooks `a` and `b` ask for reinvocation and those in `changes` mutate the object. Asserts that the
-    /// second round calls the webhooks in `expect`.
+    /// Runs a first admission round with the webhooks `a` and `b`, which both ask for reinvocation. The webhooks named in `changes` mutate
+    /// the object. The second round starts with the object `between`, and must call exactly the webhooks in `expect`.
     fn check(changes: &[&str], between: Value, expect: &[&str]) {
         let mut reinvocation = ReinvocationContext::default();
         let object = json!(1);

@@ -17,7 +17,7 @@ use crate::interfaces::{Attributes, GroupVersionKind, ResourceMapping};
 
 static NULL: Value = Value::Null;
 
-/// A write as a webhook's conditions or a policy see it.
+/// The data of one write from which the CEL variables for a webhook's match conditions or for an admission policy are built.
 pub(super) struct ActivationSource<'w> {
     write: &'w Attributes,
     mapping: &'w ResourceMapping,
@@ -50,12 +50,12 @@ impl<'w> ActivationSource<'w> {
         }
     }
 
-    /// Adds the write's namespace, for expressions that may read it. Match conditions may not, as in Kubernetes.
+    /// Adds the Namespace object of the write, for the CEL expressions that may read it. As in Kubernetes, match conditions cannot read it.
     pub fn within(self, namespace: Option<Arc<Value>>) -> Self {
         Self { namespace, ..self }
     }
 
-    /// The new object; null where there is none.
+    /// Returns the new object of the write, or null if the write has none.
     pub fn object(&self) -> &Value {
         &self.object
     }

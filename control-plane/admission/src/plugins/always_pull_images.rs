@@ -1,4 +1,5 @@
-//! AlwaysPullImages: every pod proves to the registry that it may use its images, even if the node has them.
+//! The admission plugin AlwaysPullImages. It sets every pull policy to `Always`, so that each pod must prove to the registry that it may
+//! use its images, even if the node already has them.
 //!
 //! Upstream: `plugin/pkg/admission/alwayspullimages`.
 
@@ -13,8 +14,8 @@ use crate::interfaces::{Admission, Attributes};
 
 pub(super) struct AlwaysPullImages;
 
-/// Returns each pull policy in the pod that is not `Always`, as the JSON pointer and field path of its parent object and the name of its
-/// field.
+/// Returns each image pull policy in the pod that is not `Always`. Each item holds the JSON pointer of the object that contains the policy,
+/// the field path of that object, and the name of the policy's field.
 fn other_policies(pod: &Value) -> Vec<(String, String, &'static str)> {
     let places = CONTAINER_LISTS.map(|list| (list, "", "imagePullPolicy"));
     let mut found = Vec::new();

@@ -17,7 +17,8 @@ use crate::interfaces::{Admission, Attributes, Operation};
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
-/// Whether `user` has `verb` on a signer: on its very name or on all of its domain (`DOMAIN/*`).
+/// Returns whether `user` is authorized for `verb` on `signer`, either by the signer's exact name or by a wildcard for its domain
+/// (`DOMAIN/*`).
 fn is_authorized(authorization: &Authorization, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let ask = |name: &str| {
         let query = AccessQuery {

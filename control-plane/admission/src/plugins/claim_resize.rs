@@ -1,4 +1,5 @@
-//! PersistentVolumeClaimResize: a claim grows only while it is bound and its class allows it.
+//! The admission plugin PersistentVolumeClaimResize, which allows a claim to be expanded only if it is bound and its StorageClass allows
+//! expansion.
 //!
 //! Upstream: `plugin/pkg/admission/storage/persistentvolume/resize`.
 

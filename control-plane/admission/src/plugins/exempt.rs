@@ -22,7 +22,8 @@ pub(super) fn is_exempt_from_webhooks(write: &Attributes) -> bool {
         && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
 }
 
-/// Returns whether the write is exempt from stored webhooks and policies. Those from manifest files see it.
+/// Returns whether the write is exempt from the admission webhooks and policies that are stored in the API. Webhooks and policies that are
+/// loaded from manifest files still apply to it.
 pub(super) fn is_exempt(write: &Attributes) -> bool {
     write.group == CONFIGURATION || is_loopback_client(write) || is_heartbeat_lease(write)
 }
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn reviews_skip_policies_and_also_webhooks_if_the_feature_gate_is_on() {
+    fn review_resources_skip_policies_always_and_webhooks_only_with_the_feature_gate() {
         let review = Attributes {
             group: "authentication.k8s.io".into(),
             resource: "tokenreviews".into(),

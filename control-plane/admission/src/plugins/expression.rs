@@ -1,4 +1,4 @@
-//! Expressions as admission runs them: those of policies, and the match conditions of policies and webhooks.
+//! Compiles and evaluates the CEL expressions that admission uses: those of policies, and the match conditions of policies and webhooks.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel`.
 

@@ -1,4 +1,5 @@
-//! DenyServiceExternalIPs: a Service gets no new `externalIPs`, by which it could draw others' traffic (CVE-2020-8554).
+//! DenyServiceExternalIPs: rejects new `externalIPs` in a Service, because they can be used to intercept other users' traffic
+//! (CVE-2020-8554).
 //!
 //! Upstream: `plugin/pkg/admission/network/denyserviceexternalips`.
 

@@ -18,7 +18,8 @@ use super::{aggregate, forbid};
 use crate::interfaces::{Admission, Attributes, Operation};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// Bytes of names and amounts that the ranges may add to one pod; a pod that holds more could not be stored.
+/// The maximum total size, in bytes, of the resource names and quantities that LimitRanges may add to one pod. A pod that holds more could
+/// not be stored.
 const MAX_ADDED_BYTES: usize = 1024 * 1024;
 /// The maximum number of violations that are reported for one object.
 const MAX_VIOLATIONS: usize = 500;
@@ -171,7 +172,8 @@ fn set_defaults(pod: &mut Value, range: &Value, budget: &mut usize) -> Result<()
 /// The requests and the limits of a container or a pod.
 type Amounts = [ResourceList; 2];
 
-/// Checks the resources whose amounts differ from those in `old`, which is the pod before a resize.
+/// Checks the pod's requests and limits against one item of a LimitRange. For a resize, `old` is the pod before it, and only the amounts
+/// that have changed are checked.
 fn check_pod(limit: &Value, pod: &Value, old: Option<&Value>, errors: &mut Vec<String>) {
     let what = limit.text(&["type"]);
     let bounds = bounds(limit);

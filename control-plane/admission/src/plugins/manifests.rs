@@ -1,5 +1,5 @@
-//! Webhooks and policies from the files in `staticManifestsDir`. They run before the stored ones, and also see the writes that are exempt
-//! from those. `objects` decodes and validates the files.
+//! Admission webhooks and policies that are loaded from the files in `staticManifestsDir`. They run before those that are stored in the
+//! API, and they also see the writes that are exempt from the stored ones. The submodule `objects` decodes and validates the files.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/manifest`.
 
@@ -85,7 +85,7 @@ struct Configuration {
 /// The valid and defaulted objects of a directory, sorted by name.
 type Objects = Vec<Arc<Value>>;
 
-/// The manifests of one plugin.
+/// The webhooks or policies that one admission plugin loads from the files in its `staticManifestsDir`.
 #[derive(Clone)]
 pub(super) struct Manifests {
     plugin: &'static Plugin,
@@ -152,7 +152,8 @@ impl<T> StaticHooks<T> {
         }
     }
 
-    /// Returns the hooks that see `write`: those of the manifests, and then the `stored` ones unless the write is exempt from them.
+    /// Returns the admission hooks that apply to `write`. The hooks from static manifest files come first. They are followed by the
+    /// `stored` hooks, which come from API objects, unless the write is exempt from those.
     pub fn for_write(
         &self,
         write: &Attributes,

@@ -20,7 +20,8 @@ use rule::Rule;
 /// The criteria that select the writes to which a webhook or a policy applies.
 #[derive(Clone, Debug)]
 pub(crate) struct MatchResources {
-    /// The rules of which one must match. Without any rule, a webhook matches nothing and a policy matches everything.
+    /// The resource rules, at least one of which must match the request. A webhook without rules matches nothing, and a policy without
+    /// rules matches everything.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
     /// Whether a rule for one version also matches equivalent resources in other versions.
@@ -30,7 +31,7 @@ pub(crate) struct MatchResources {
 }
 
 impl MatchResources {
-    /// Reads the criteria of a webhook, which has `rules` beside its selectors.
+    /// Reads the match criteria from a webhook's configuration, in which `rules` is at the same level as the selectors.
     pub fn of_webhook(webhook: &Value) -> Self {
         let rules = Some(Rule::all(webhook.list(&["rules"])));
         Self::new(webhook, rules, Vec::new())
@@ -64,7 +65,7 @@ impl MatchResources {
         rules.is_none_or(|rules| rules.iter().any(|rule| rule.covers_request(write)))
     }
 
-    /// Returns the mapping under which the write matches, if it does.
+    /// Returns the group, version and resource under which the write matches these rules and selectors, or `None` if it does not match.
     ///
     /// # Errors
     ///
@@ -87,7 +88,8 @@ impl MatchResources {
         Ok(is_match.then_some(mapping))
     }
 
-    /// The mapping under which the first rule matches: the request's own, else an equivalent one.
+    /// Returns the resource and version under which one of `rules` matches the write: that of the request itself, or else an equivalent
+    /// one. Returns `None` if no rule matches.
     fn find(
         &self,
         rules: &[Rule],
@@ -120,7 +122,7 @@ fn understood(selector: &Result<LabelSelector, SelectorError>) -> Result<&LabelS
     selector.as_ref().map_err(Status::internal_error)
 }
 
-/// Whether the labels of the object, new or old, are selected.
+/// Returns whether `selector` matches the labels of the new or the old object of the write.
 fn selects_object(selector: &LabelSelector, write: &Attributes) -> bool {
     let selects = |object: &Value| {
         let metadata = object.field(&["metadata"]);

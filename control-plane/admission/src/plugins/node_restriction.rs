@@ -1,4 +1,5 @@
-//! NodeRestriction: a node may change only its own Node and its own pods, and nothing by which it could attract workloads.
+//! The NodeRestriction admission plugin. A node may change only its own Node and its own pods, and may not make changes that could attract
+//! workloads to it.
 //!
 //! Upstream: `plugin/pkg/admission/noderestriction`.
 

@@ -34,8 +34,8 @@ pub(super) const OFF_BY_DEFAULT: [&str; 9] = [
     "PodTolerationRestriction",
 ];
 
-/// The plugins that are enabled by default and can be disabled. The other default stages are not plugins in Kubernetes, and cannot be
-/// disabled.
+/// The admission plugins that are enabled by default and can be disabled. The other admission steps that run by default are not plugins in
+/// Kubernetes, and cannot be disabled.
 pub(super) const ON_BY_DEFAULT: [&str; 24] = [
     "CertificateApproval",
     "CertificateSigning",
@@ -92,7 +92,7 @@ struct PluginSpec {
 /// the same `Debug` form.
 #[derive(Clone, Default)]
 pub struct AdmissionOptions {
-    /// The plugins that are not in their default state.
+    /// The names of the admission plugins that are enabled although they are off by default, or disabled although they are on by default.
     switched: BTreeSet<String>,
     pub(super) pod_security: pod_security::Configuration,
     pub(super) event_limits: event_rate_limit::Configuration,

@@ -195,7 +195,8 @@ mod tests {
     use crate::plugins::admission_plugins;
     use crate::testing::admission_context;
 
-    /// Grants the user jane these verbs on the core group. The test serves no resources, so a kind could be any resource of the group.
+    /// Grants the user `jane` these verbs on all resources of the core group. It must be all resources, because the test has no discovery
+    /// data that would map a kind to one resource.
     fn allow(objects: &Objects, verbs: &[&str]) {
         let group = "rbac.authorization.k8s.io";
         let rule = json!({"verbs": verbs, "apiGroups": [""], "resources": ["*"]});

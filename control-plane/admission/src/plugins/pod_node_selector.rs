@@ -43,7 +43,8 @@ impl TryFrom<String> for Labels {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Configuration {
-    /// The cluster's default node selector, and for each namespace the only labels that its pods may select.
+    /// The node selectors of the PodNodeSelector configuration. One entry is the cluster's default node selector. Each other entry is keyed
+    /// by a namespace, and lists the only node labels that its pods may select.
     #[serde(rename = "podNodeSelectorPluginConfig")]
     selectors: BTreeMap<String, Labels>,
 }

@@ -180,7 +180,7 @@ fn pod_of(attributes: &Attributes) -> Option<&Value> {
     (!same).then_some(pod)
 }
 
-/// Returns the path of the pod within the write's object, or `None` if the write contains no pod.
+/// Returns the field path at which the written object holds a pod or a pod template, or `None` if it holds neither.
 fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
     let (_, resource, path) = TEMPLATES.iter().find(|(group, resource, _)| {
         attributes.group == *group && attributes.resource == *resource
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_sysctls_need_the_version_in_both_cluster_and_namespace() {
+    fn newer_sysctls_are_allowed_only_if_cluster_and_namespace_policy_versions_are_new_enough() {
         use features::{Features, KubernetesVersion};
 
         let pod = json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat"}]}}});

@@ -1,4 +1,5 @@
-//! PodTolerationRestriction: a namespace's annotations, or the cluster's configuration, give pods tolerations and limit theirs.
+//! PodTolerationRestriction: adds default tolerations to pods, and limits the tolerations that they may have. Both come from the
+//! namespace's annotations or from the cluster's configuration.
 //!
 //! Upstream: `plugin/pkg/admission/podtolerationrestriction`.
 

@@ -1,4 +1,5 @@
-//! PodTopologyLabels: a pod that gets its node carries the node's zone and region, so that it can read them itself.
+//! PodTopologyLabels: when a pod is assigned to a node, copies the node's zone and region labels to the pod, so that the pod can read them
+//! itself.
 //!
 //! Upstream: `plugin/pkg/admission/podtopologylabels`.
 

@@ -29,8 +29,8 @@ use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Opera
 
 pub use controller::run_quota_controller;
 
-/// The number of locks, and so of namespaces that are counted concurrently. A lock only avoids conflicts; the conditional write ensures
-/// correctness.
+/// The number of locks that serialize quota updates, and so the number of namespaces whose usage can be counted concurrently. The locks
+/// only avoid write conflicts; the conditional write ensures correctness.
 const LOCKS: usize = 64;
 /// The resources that quotas never count, as upstream.
 const IGNORED: [(&str, &str); 3] = [
@@ -55,7 +55,7 @@ impl ResourceQuota {
         }
     }
 
-    /// Waits until the caches hold every write, and everything that the quotas count.
+    /// Waits until the caches have caught up with all writes in the store, so that they hold every object that the quotas count.
     async fn catch_up(&self) -> Result<(), Status> {
         let latest = self.reader.get_latest("", "resourcequotas", "", "");
         latest.await.map(drop)

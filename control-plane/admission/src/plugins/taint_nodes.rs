@@ -1,4 +1,4 @@
-//! TaintNodesByCondition: a new node is not ready until the node lifecycle controller says so.
+//! TaintNodesByCondition: adds the `not-ready` taint to every new Node. The taint stays until the node lifecycle controller removes it.
 //!
 //! Upstream: `plugin/pkg/admission/nodetaint`.
 

@@ -42,7 +42,8 @@ impl Cluster {
         }
     }
 
-    /// Runs all plugins over a write; `resource` is `GROUP:PLURAL/SUBRESOURCE`.
+    /// Runs all admission plugins on a create, or on an update if `old` is given. `resource` has the form `GROUP:PLURAL/SUBRESOURCE`.
+    /// Returns the admitted object and the warnings, or the error message.
     async fn write(
         &self,
         resource: &str,
@@ -242,7 +243,7 @@ async fn limit_range_sets_defaults_and_enforces_bounds() {
 }
 
 #[tokio::test]
-async fn pod_security_refuses_and_warns() {
+async fn pod_security_rejects_or_warns_about_pods_according_to_the_namespace_labels() {
     let cluster = Cluster::new();
     let label = |mode: &str, level: &str| {
         let labels = json!({format!("pod-security.kubernetes.io/{mode}"): level});
@@ -341,7 +342,7 @@ async fn bound_pod_gets_the_zone_label_of_its_node() {
 }
 
 #[tokio::test]
-async fn storage_and_certificate_plugins_apply_their_defaults_and_checks() {
+async fn claims_and_certificate_requests_are_defaulted_and_checked_by_their_admission_plugins() {
     let mut cluster = Cluster::new();
     let class = |name: &str, created: i64| {
         json!({"metadata": {

@@ -11,7 +11,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::matching::request_mapping;
 use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
 
-/// The new and the old object in one version.
+/// The new and the old object of an admission request, both in one API version.
 pub(crate) struct VersionedAttributes {
     pub mapping: ResourceMapping,
     /// The converted objects, or `None` if the write's own objects are already in this version.

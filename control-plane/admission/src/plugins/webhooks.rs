@@ -58,8 +58,8 @@ impl Shared {
         }
     }
 
-    /// Returns whether any webhook is configured and the write is not exempt. Most clusters have few webhooks or none, so other writes skip
-    /// all further work.
+    /// Returns whether any webhook is configured and the write is not exempt from webhooks. If it returns false, all further webhook
+    /// processing is skipped, which is common because most clusters have few webhooks or none.
     fn concerns(&self, write: &Attributes) -> bool {
         !self.configurations.for_write(write).is_empty() && !is_exempt_from_webhooks(write)
     }

@@ -33,7 +33,8 @@ impl Pools {
         }
     }
 
-    /// Returns the client for one call.
+    /// Returns the HTTP client for one webhook call. With load balancing enabled, that is the connection pool of one of the webhook's
+    /// endpoints.
     pub(super) fn client(&self) -> HttpClient {
         let balances = features::enabled(Gate::WebhookRoundTripLoadBalancing);
         let Some(endpoint) = balances.then(|| self.connector.any_endpoint()).flatten() else {

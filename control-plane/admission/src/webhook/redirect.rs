@@ -1,14 +1,15 @@
-//! Resolves a webhook's redirects. Frameworks such as Flask send one for a route that ends in a slash. Pure.
+//! Resolves a webhook's HTTP redirects. Frameworks such as Flask send one for a route that ends in a slash. This module does no I/O.
 //!
-//! Redirects are followed as by Go's client, with two restrictions: reviews contain Secrets, so they are never sent over plain HTTP; and a
-//! Service's pod cannot choose which other hosts a master calls.
+//! Redirects are followed as Go's HTTP client follows them, with two restrictions. An AdmissionReview is never sent over plain HTTP,
+//! because it may contain Secrets. A webhook behind a Service cannot redirect to another host, so that its pod cannot choose which hosts a
+//! master calls.
 
 use dialer::Location;
 use http::StatusCode;
 
 use super::client_config::of_url;
 
-/// The maximum number of requests for one webhook call, including redirects, as in Go.
+/// The maximum number of requests for one webhook call, including redirects. It is the same as in Go's HTTP client.
 pub(super) const REQUESTS_LIMIT: usize = 10;
 
 /// Why a redirect is not followed.
@@ -39,7 +40,8 @@ impl Hop {
         format!("https://{}{}", self.location.authority(), self.path)
     }
 
-    /// The request that follows a response with this status and `Location` header; none if that is no redirect.
+    /// Returns the request to send after a response with this `status` and the `Location` header `target`, or `None` if the response is not
+    /// a redirect.
     pub fn next(&self, status: StatusCode, target: &str) -> Result<Option<Self>, RedirectError> {
         let is_post = match status.as_u16() {
             301..=303 => false,

@@ -36,7 +36,7 @@ impl Reply {
     }
 }
 
-/// Why a call failed.
+/// The reason why a call to a webhook failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct WebhookError {
@@ -92,7 +92,8 @@ pub(super) async fn read(
     }
 }
 
-/// The response's body, if it is text.
+/// Returns the beginning of the response's body, for an error message. Returns "unknown" if the response has a content type that is not
+/// text.
 fn text(headers: &HeaderMap, body: &[u8]) -> String {
     let kind = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
     if kind.is_none_or(|kind| kind.starts_with("text/")) {
@@ -151,7 +152,7 @@ mod tests {
 
     const LENGTH: usize = 2 * LARGE_BYTES;
 
-    /// A response of which `sent` bytes have arrived, and the server's end of the connection.
+    /// Returns an HTTP response of whose body only `sent` bytes have arrived, and the server's end of the connection.
     async fn partial_response(sent: usize) -> (Response<Incoming>, DuplexStream) {
         let (near, mut far) = tokio::io::duplex(2 * LENGTH);
         let shaken = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;

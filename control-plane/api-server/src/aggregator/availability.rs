@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the first attempt of a check may take before further attempts start in parallel.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout of the further attempts of an availability check.
+/// The timeout of each additional attempt of an availability check. These attempts start in parallel if the first one is slow.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of further attempts of an availability check. Each may reach a different pod of the Service.
 const FURTHER_ATTEMPTS: usize = 4;
@@ -116,7 +116,8 @@ impl Availability {
         registered.is_ok()
     }
 
-    /// Checks the APIServices whose inputs have changed. Returns true if none needs an early retry.
+    /// Checks the availability of each APIService whose spec, Service or EndpointSlices have changed since they were recorded in `checked`.
+    /// Returns true if no check needs an early retry.
     async fn check_all(&self, client: &Client, checked: &mut CheckedInputs) -> bool {
         let services = self.0.reader.list(GROUP, PLURAL, None);
         checked.retain(|name, _| services.iter().any(|service| service.name() == name));
@@ -154,8 +155,8 @@ impl Availability {
         is_done
     }
 
-    /// Returns the inputs of an APIService's check: its spec, its Service and that Service's EndpointSlices. Its status is left out,
-    /// because this controller writes it.
+    /// Returns the objects on which an APIService's availability depends: its spec, its Service and that Service's EndpointSlices. Its
+    /// status is left out, because this controller writes it.
     fn facts(&self, service: &Value) -> Vec<Arc<Value>> {
         let mut facts = vec![Arc::new(service["spec"].clone())];
         if let Some((namespace, name)) = behind(service) {

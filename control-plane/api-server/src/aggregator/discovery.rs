@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::remote::Remote;
 use super::{Aggregator, Snapshot};
 
-/// The priority in its group of a version that no APIService names.
+/// The `versionPriority` that discovery uses for an API version that has no APIService.
 const DEFAULT_VERSION_PRIORITY: i64 = 15;
 
 impl Aggregator {
@@ -133,8 +133,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns whether the group `name` sorts before `other`, by priority and then by name. No group sorts before the one without an
-    /// APIService, which is the group of APIServices itself.
+    /// Returns whether the API group `name` sorts before `other`, by priority and then by name. Returns `false` if either group has no
+    /// APIService. That is the case for the API group of the APIServices themselves, so no group sorts before it.
     pub(super) fn comes_before(&self, name: &str, other: &str) -> bool {
         let key = |name: &str| {
             let versions = self.priorities.get(name)?.values();

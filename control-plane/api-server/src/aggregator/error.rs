@@ -1,5 +1,5 @@
-//! Why a request to an aggregated API server failed. Clients and the APIService's condition get these texts, most of which are
-//! upstream's.
+//! The errors of requests to an aggregated API server. Their messages are shown to clients and in the APIService's condition, and most of
+//! them are the same as upstream's.
 
 use std::error::Error;
 use std::sync::Arc;

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_attribute_of_the_user_is_sent() {
+    fn user_name_uid_groups_and_extras_are_all_sent_in_x_remote_headers() {
         let user = UserInfo {
             name: "jané".into(),
             uid: "7".into(),

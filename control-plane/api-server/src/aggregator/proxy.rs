@@ -64,8 +64,8 @@ pub(crate) async fn proxy(
     Ok(response)
 }
 
-/// Returns whether every server parses the path as the same object, the one that authorization has checked. The segments after the
-/// subresource name no object, but must not lead back up the path.
+/// Returns whether the request's path is unambiguous, so that any aggregated server resolves it to the object that authorization has
+/// checked. No segment may be `.` or `..`, and the segments up to the subresource must not be empty or contain an encoded slash.
 fn is_plain(info: &RequestInfo) -> bool {
     // `apis`, group, version; resource, name, subresource.
     let mut checked = 6;
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_authorized_path_is_proxied() {
+    fn paths_that_could_reach_something_other_than_what_was_authorized_are_not_proxied() {
         let check = |rest: &str, expect: bool| {
             let path = format!("/apis/a.io/v1/{rest}");
             let info = RequestInfo::parse(&Method::GET, &path, "");

@@ -49,7 +49,7 @@ pub(super) struct Server {
     transport: Result<Transport, Arc<RemoteError>>,
     pub discovered: ArcSwapOption<Discovered>,
     is_refreshing: AtomicBool,
-    /// Counts changes of all servers' documents.
+    /// A counter, shared by all aggregated servers, that is incremented whenever the discovery document of one of them changes.
     changes: Arc<AtomicU64>,
 }
 
@@ -120,7 +120,7 @@ impl Remote {
         self.is_available == other.is_available && Arc::ptr_eq(&self.server, &other.server)
     }
 
-    /// Refreshes the server's discovery, if it is available.
+    /// Starts refreshing the aggregated server's discovery document in the background, if that server is available.
     pub(super) fn ask(self: Arc<Self>) {
         if self.is_available && !self.server.is_refreshing.swap(true, Ordering::AcqRel) {
             tokio::spawn(async move {

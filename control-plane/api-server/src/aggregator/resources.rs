@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api_machinery::ObjectExt;
 use serde_json::{Map, Value, json};
 
-/// The resources of an `APIResourceList`, each with its subresources.
+/// Converts an `APIResourceList` into the resources of aggregated discovery, in which subresources are nested in their parent resource.
 pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let (subresources, resources): (Vec<&Value>, Vec<&Value>) = list
         .list(&["resources"])

@@ -120,7 +120,7 @@ async fn other_server() -> (SocketAddr, String) {
     (address, pair.cert.pem())
 }
 
-/// Waits until the APIService's condition has a reason.
+/// Waits until the reason of the APIService's condition is `reason`.
 async fn until(cluster: &Cluster, reason: &str) {
     let changed = async {
         loop {
@@ -249,7 +249,7 @@ async fn requests_for_an_aggregated_group_reach_its_server() {
     no_response_ends_a_watch(&cluster).await;
 }
 
-/// Asserts that no response of the aggregated server ends a watch, not even one that is not a list of objects.
+/// Asserts that a watch on an aggregated server stays open whatever that server responds, even if the response is not a list of objects.
 async fn no_response_ends_a_watch(cluster: &Cluster) {
     for (plural, expect) in [
         ("lists", &["Synced"][..]),
@@ -279,7 +279,7 @@ async fn until_metrics_have(cluster: &Cluster, field: &str) {
 }
 
 #[tokio::test]
-async fn api_service_can_take_over_a_built_in_group_and_give_it_back() {
+async fn an_api_service_replaces_a_built_in_group_until_the_api_service_is_deleted() {
     const NAME: &str = "v1beta1.metrics.k8s.io";
     let cluster = Cluster::start().await;
     register(&cluster).await;

@@ -132,7 +132,7 @@ impl WebhookBackend {
         Ok(())
     }
 
-    /// The oldest events as an EventList, and their number.
+    /// Builds the next batch from the oldest buffered audit events. Returns the number of events in it, and its JSON as an EventList.
     fn batch(&self) -> (usize, Bytes) {
         let mut bytes = 0;
         let fits = |event: &&Bytes| {

@@ -40,7 +40,7 @@ pub(crate) struct CrdController {
     built_in: Vec<Arc<Resource>>,
     crds: Crds,
     watch: Watch,
-    /// CRDs to retire once the next snapshot is published.
+    /// The outdated states of CRDs that were changed or deleted. They are retired once the next registry snapshot is published.
     ending: Vec<Arc<CrdInfo>>,
     /// The tasks that remove the objects of terminating CRDs, by CRD name.
     finalizers: BTreeMap<Arc<str>, JoinHandle<()>>,
@@ -226,10 +226,10 @@ fn guarded<T>(name: &str, work: impl FnOnce() -> Option<T>) -> Option<T> {
     })
 }
 
-/// Returns the status that a CRD should have, if that differs from its current status.
+/// Returns the status that a CRD should have, or `None` if its current status needs no update.
 ///
-/// Among CRDs whose names are not decided yet, the one that changed first gets its names first, on every server. A later CRD that wants the
-/// same names waits for that decision.
+/// If several CRDs want the same names and none has a `NamesAccepted` decision yet, the one with the lowest revision gets the names, on
+/// every API server. The later CRDs wait for that decision.
 fn decide(crds: &Crds, name: &Arc<str>) -> Option<StatusUpdate> {
     let crd = crds.get(name)?;
     let object = crd.object.parse();

@@ -23,11 +23,13 @@ const SCHEMAS: &str = "flowschemas";
 /// The field manager of the default flow control objects.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
-/// How often the defaults are restored, and failed writes repeated.
+/// How often the default FlowSchemas and priority levels are restored, and failed writes are retried.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
-/// The pause after a round of writes: servers whose caches differ must not fight at full speed.
+/// The pause after each round of writes to flow control objects. API servers whose caches differ may overwrite each other's writes, and the
+/// pause limits how fast they do so.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long startup waits for the first writes. A webhook or a full disk may block them, but must not block the server.
+/// How long startup waits for the first writes of the default flow control objects and their status. A webhook or a full disk may block
+/// these writes, but must not block the server's start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of changes that are processed in one batch.
 const BATCH_LIMIT: usize = 1024;
@@ -60,7 +62,8 @@ impl Controller {
         self.configure();
     }
 
-    /// Runs configuration, borrowing and writes in three separate loops, so that a hanging write does not delay the configuration.
+    /// Runs three loops: one applies configuration changes, one updates the seats that priority levels borrow from each other, and one
+    /// writes default objects and statuses. They are separate so that a hanging write does not delay configuration changes.
     pub async fn run(self) {
         let (Ok(mut for_config), Ok(mut for_status)) = (self.changes(), self.changes()) else {
             return;

@@ -63,7 +63,7 @@ impl ResponseBody {
         self.collect_within(FOREIGN_BYTES_LIMIT).await
     }
 
-    /// Collects the whole body, and accepts at most `limit` bytes from another server.
+    /// Collects the whole body. A body that is streamed from another server may have at most `limit` bytes.
     ///
     /// # Errors
     ///

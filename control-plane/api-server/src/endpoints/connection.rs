@@ -1,5 +1,6 @@
-//! The resources that are held for the life of a connection: its slot in the connection limit, and the seat of a stream that has upgraded
-//! it. They are tied to the socket and not to its HTTP task, because `exec` and `port-forward` outlive that task.
+//! Holds the resources that last as long as a connection: its slot in the connection limit and, if it was upgraded to a stream, that
+//! stream's flow control seat. They are tied to the socket and not to the connection's HTTP task, because `exec` and `port-forward` outlive
+//! that task.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +8,8 @@ use component_metrics::{Gauge, GaugeGuard};
 use flow_control::StreamSeat;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Holds a connection's permits. The socket owns it, and each request gets a clone.
+/// Holds the permits with which a connection counts towards the server's limits. The socket owns the guard, and each request on the
+/// connection gets a clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionGuard(Arc<Permits>);
 
@@ -27,12 +29,13 @@ impl ConnectionGuard {
         }))
     }
 
-    /// Counts the connection as a long-running request from now on.
+    /// Keeps the guard `open` with the connection, so that the connection counts as a long-running request in the metrics from now on.
     pub fn count(&self, open: GaugeGuard<Arc<Gauge>>) {
         let _ = self.0.counted.set(open);
     }
 
-    /// Holds the seat of the stream that has upgraded the connection. A connection has at most one such stream.
+    /// Keeps the flow control `seat` of the streaming request that has upgraded this connection, until the connection is closed. A
+    /// connection has at most one such request.
     pub fn keep(&self, seat: StreamSeat) {
         let _ = self.0.taken_over.set(seat);
     }

@@ -9,10 +9,12 @@ use api_machinery::{SignedDuration, Status, parse_duration};
 /// The default of `--request-timeout`, which says how long a request for a resource may take.
 pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The deadline of a request that begins now. Its parameter `timeout` can only shorten `longest`.
+/// Returns the deadline of a request that begins now. `timeout` is the request's query parameter of that name, and can only shorten
+/// `longest`.
 ///
 /// # Errors
-/// 400 where `timeout` is neither empty nor a duration as Go writes it.
+///
+/// Returns 400 if `timeout` is neither empty nor a duration in Go's syntax.
 pub(crate) fn of(timeout: &str, longest: Duration) -> Result<Instant, Status> {
     let timeout = match timeout {
         "" => SignedDuration::ZERO,
@@ -40,10 +42,11 @@ pub(crate) fn left(deadline: Instant) -> Result<Duration, Status> {
     left.filter(|left| !left.is_zero()).ok_or_else(timed_out)
 }
 
-/// Runs `work` until the deadline; not at all if that has passed.
+/// Runs `work`, and cancels it at `deadline`. If the deadline has already passed, `work` is not started.
 ///
 /// # Errors
-/// 504 at the deadline, and those of `work`.
+///
+/// Returns 504 when the deadline is reached, and any error of `work`.
 pub(crate) async fn within<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = Result<T, Status>>,

@@ -1,5 +1,5 @@
-//! From a request's bytes to an object in the form that the pipeline works on: parsed, checked against its type,
-//! pruned, defaulted.
+//! Decodes a request's bytes into the object that the request pipeline works on. The object is parsed, checked against its type, pruned and
+//! defaulted.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer`.
 
@@ -59,7 +59,8 @@ pub(crate) fn parse(
     }
 }
 
-/// Builds the 400 status for a body whose kind cannot be determined. `error` is the message of Go's decoder.
+/// Builds the 400 status for a body whose kind cannot be determined. `kind` is the expected kind, and `error` is the parse error in the
+/// wording of upstream's JSON decoder.
 fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
     const SUMMARY_BYTES: usize = 30;
     let start = &body[..body.len().min(SUMMARY_BYTES)];
@@ -77,7 +78,8 @@ fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
     ))
 }
 
-/// Returns the message of Go's decoder if the body is not an object, or if its `apiVersion` or `kind` is not a string.
+/// Returns the error message that upstream's JSON decoder gives if the body is not an object, or if its `apiVersion` or `kind` is not a
+/// string. Returns `None` otherwise.
 fn misstated(value: &Value) -> Option<String> {
     const STATED: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
     let Value::Object(map) = value else {
@@ -239,7 +241,7 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(
     }
 }
 
-/// The error for an object of another kind or version than the URL's.
+/// Returns the error for a request body whose kind or API version differs from the one that the URL names.
 fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
     let target = package(expected);
     let source =
@@ -284,7 +286,7 @@ fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
     }
 }
 
-/// Returns the location at which upstream registers the kinds of a Go package. Upstream's error messages name that location.
+/// Returns the source file and line at which upstream registers the kinds of a Go package. Upstream's error messages quote that location.
 fn scheme(package: &str) -> &'static str {
     match package {
         "apiextensions" => "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:55",

@@ -22,9 +22,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::endpoints::body::{ByteStream, UNREAD_TIMEOUT};
 use costs::Costs;
 
-/// The number of heavy requests that run at once per processor, given that some of them wait for the store. It bounds their total memory.
+/// The number of CPU-heavy requests that may run at once, per processor. It is more than one because some of them wait for the store. The
+/// limit bounds their total memory use.
 const RUNNING_PER_PROCESSOR: usize = 2;
-/// The maximum number of heavy requests that wait for a webhook with their objects in memory. One flow may take half of them.
+/// The maximum number of heavy requests that may wait for a webhook at the same time, while they hold their objects in memory. The requests
+/// of one flow-control flow may use at most half of this limit.
 const RELEASED_LIMIT: usize = 64;
 /// The `nice` value of the heavy work threads: high enough that small requests go first, and low enough that a lock held by such a thread
 /// is released soon.

@@ -1,4 +1,4 @@
-//! From the path and query of a list, a watch or a deletecollection to the [`Scope`] that the watch cache takes.
+//! Converts the path and query of a list, watch or deletecollection request to the [`Scope`] that the watch cache takes.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/get.go`.
 

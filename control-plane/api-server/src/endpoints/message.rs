@@ -19,7 +19,7 @@ use crate::endpoints::negotiation::Accepted;
 use crate::endpoints::options::Query;
 use crate::endpoints::origin::{Origin, Undo};
 
-/// A request of which only the head is known so far.
+/// An HTTP request whose method, path and headers are known, but whose body has not been read yet.
 pub(crate) struct Request {
     pub method: Method,
     pub path: String,
@@ -52,7 +52,7 @@ pub(crate) struct Context {
     pub upgrade: Mutex<Option<OnUpgrade>>,
     /// When the request times out; none for streams.
     pub deadline: Option<Instant>,
-    /// Warnings for the user, annotations for the audit log.
+    /// The recorder that collects the request's warnings for the user and its annotations for the audit log.
     pub recorder: Arc<RequestRecorder>,
 }
 
@@ -79,7 +79,8 @@ impl Context {
         }
     }
 
-    /// Returns whether this is a controller's update of a status that leaves it to the server to add the object's `spec`.
+    /// Returns whether this request is a status update from an in-process controller that omits the object's `spec`. The server must then
+    /// fill in the `spec` itself.
     pub fn lacks_spec(&self) -> bool {
         self.origin.remote.is_none()
             && self.info.subresource == "status"

@@ -27,7 +27,7 @@ pub(crate) enum Shape {
     Table(&'static str),
     /// A `PartialObjectMetadata`, or a list of them, of this version of `meta.k8s.io`.
     Metadata(&'static str),
-    /// Aggregated discovery of this version.
+    /// An aggregated discovery document, in the given API version.
     Discovery(&'static str),
 }
 
@@ -44,7 +44,7 @@ const FORMATS: [&str; 3] = ["application/json", "application/yaml", PROTOBUF_MED
 /// The forms that a request's response supports in addition to JSON and YAML.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offered {
-    /// Whether the objects themselves are available in protobuf.
+    /// Whether the response can be the full objects encoded as protobuf.
     pub protobuf: bool,
     pub table: bool,
 }

@@ -1,6 +1,6 @@
-//! The query parameters of the verbs, typed and checked.
+//! Parses and validates the query parameters of the API verbs.
 //!
-//! Unknown parameters are ignored, as in Kubernetes. Knows no kind.
+//! Unknown parameters are ignored, as in Kubernetes. Nothing in this module depends on the kind of the object.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
@@ -278,10 +278,11 @@ fn dry_run(values: &[String], options_kind: &str) -> Result<bool, Status> {
     Err(Status::invalid("meta.k8s.io", options_kind, "", &[error]))
 }
 
-/// The revision that a resourceVersion stands for.
+/// Parses a resourceVersion into a revision.
 ///
 /// # Errors
-/// 400 where it is no number.
+///
+/// Returns an `Invalid` error (422) if `text` is not a number.
 pub(crate) fn parse_revision(text: &str) -> Result<u64, Status> {
     text.parse().map_err(|_| {
         let why = format!(

@@ -19,7 +19,8 @@ pub struct Origin {
     pub undo: Option<Arc<Undo>>,
 }
 
-/// Marks a write as the undo of an earlier change, and holds settings that no client can set. It never comes from the network.
+/// Marks a write as the undo of an earlier change, and holds write options that no API client can set. Only callers inside this process can
+/// create it.
 #[derive(Clone, Debug, Default)]
 pub struct Undo {
     /// The revision of the change that is undone.
@@ -39,7 +40,7 @@ impl Origin {
         self.undo.as_ref().is_some_and(|undo| undo.keeps_managers)
     }
 
-    /// The UID of an object that the request creates.
+    /// Returns the UID for an object that the request creates: the old UID if an undo restores the object, and otherwise a new one.
     pub(crate) fn uid(&self) -> String {
         let restored = self.undo.as_ref().and_then(|undo| undo.uid.clone());
         restored.unwrap_or_else(api_machinery::new_uid)

@@ -30,7 +30,7 @@ use serializer::Serializer;
 /// The size below which a list's objects are converted to another form at once. A larger list is converted as the client reads.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Decodes a stored object into a Table row's input, which has both the stored and the served version.
+/// Decodes a stored object into the input for one Table row, which holds the object both in its stored version and in the served version.
 fn row(resource: &Resource, stored: &[u8]) -> Result<Row, Status> {
     let stored = codec::decode(stored)?;
     let mut served = stored.clone();
@@ -82,7 +82,7 @@ pub(crate) fn object(
     value(cx, status, &shaped)
 }
 
-/// Any value as a response, in the format that the client accepts.
+/// Renders any JSON value as a response, in the format that the client accepts.
 pub(crate) fn value(cx: &Context, status: StatusCode, value: &Value) -> Result<Response, Status> {
     written(status, cx.accepted.format, cx.query.pretty, value)
 }
@@ -209,7 +209,7 @@ pub(crate) fn event_object(
     })
 }
 
-/// A stored object as a value of the served version.
+/// Decodes a stored object and converts it to the API version that `resource` serves.
 pub(crate) fn served(resource: &Resource, stored: &[u8]) -> Result<Value, Status> {
     let mut object = codec::decode(stored)?;
     if let Some(conversion) = &resource.conversion {

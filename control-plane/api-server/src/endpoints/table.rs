@@ -1,4 +1,4 @@
-//! Tables: what `kubectl get` prints, of objects in their served version.
+//! Renders objects, in their served version, as the Tables that `kubectl get` prints.
 //!
 //! Upstream: `pkg/printers/storage`.
 
@@ -45,10 +45,11 @@ pub(crate) struct Row {
     pub served: Value,
 }
 
-/// Objects as a Table of `meta.k8s.io/VERSION`.
+/// Renders objects as a Table of `meta.k8s.io/VERSION`.
 ///
 /// # Errors
-/// 400 for an unknown `includeObject`.
+///
+/// Returns 400 for an unknown `includeObject`.
 pub(crate) fn render(
     resource: &Resource,
     rows: &[Row],
@@ -114,7 +115,7 @@ pub(crate) fn empty(columns: &Columns, meta: ListMeta, version: &str) -> Result<
     Ok(document)
 }
 
-/// A row of a Table.
+/// Builds the Table row for one object. `stored` is the object in its storage version, and `served` is the object in the requested version.
 pub(crate) fn row(
     columns: &Columns,
     stored: &Value,

@@ -6,12 +6,12 @@ use http::header::{HeaderValue, WARNING};
 
 use crate::endpoints::Response;
 
-/// The total length of all warnings above which each one is truncated, as in Kubernetes.
+/// The limit on the total number of characters in a response's warnings. If it is exceeded, every warning is truncated, as in Kubernetes.
 const CHARACTERS_LIMIT: usize = 4096;
 /// The length to which each warning is truncated when their total exceeds the limit.
 const SHORT_CHARACTERS: usize = 256;
 
-/// Puts sentences into `Warning` headers, as kubectl prints them.
+/// Adds the `sentences` to the response as `Warning` headers, which kubectl prints to the user.
 pub(crate) fn add_warnings(response: &mut Response, sentences: &[String]) {
     for sentence in shown(sentences) {
         let quoted = sentence

@@ -56,7 +56,8 @@ impl Messages {
         messages
     }
 
-    /// Signals to the client that the stream has begun.
+    /// Returns the empty WebSocket message that tells the client that the stream has begun, or `None` if this message format has no such
+    /// message.
     fn initial_message(self) -> Option<Message> {
         match self {
             Self::Lines | Self::Frames => None,
@@ -114,7 +115,7 @@ impl WebSocketClient {
         )))
     }
 
-    /// Returns how raw bytes are sent under the negotiated subprotocol.
+    /// Returns the kind of WebSocket message, binary or base64, in which the negotiated subprotocol carries raw bytes.
     pub fn bytes(&self) -> Messages {
         match self.0.selected_protocol() {
             Some(protocol) if protocol == BASE64 => Messages::Base64,

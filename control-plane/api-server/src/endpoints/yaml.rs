@@ -39,7 +39,8 @@ impl From<serde_saphyr::Error> for YamlError {
     }
 }
 
-/// Describes the limit that an error is about, if any. The parser's own message for it is Rust's debug text.
+/// Returns a readable description of the parser limit that was exceeded, or `None` if `error` has another cause. The parser's own message
+/// for such an error is only Rust's `Debug` output.
 fn exceeded_limit(error: &serde_saphyr::Error) -> Option<String> {
     use serde_saphyr::Error as ParseError;
     let breach = match error {
@@ -72,8 +73,9 @@ pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
     parse_as_json(text).map_or_else(|| parse_as_yaml(text), |value| Ok((value, None)))
 }
 
-/// Tries to parse the text as JSON, which programs send for applies and which parses several times faster than YAML. The two parsers treat
-/// floats and duplicate keys differently.
+/// Tries to parse the text as JSON, which programs send for applies and which parses several times faster than YAML. Returns `None` if the
+/// text is not a JSON object. It also returns `None` if the text has floats or duplicate keys, because the YAML parser treats those
+/// differently.
 fn parse_as_json(text: &str) -> Option<Value> {
     let parsed = text
         .starts_with('{')
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_yaml_floats_become_integers() {
+    fn yaml_floats_without_a_fractional_part_become_integers() {
         let left = Cell::new(0);
         for (number, text) in [(1e3, "1000"), (-2.0, "-2"), (2.5, "2.5")] {
             let value = Builder(&left).visit_f64::<serde::de::value::Error>(number);

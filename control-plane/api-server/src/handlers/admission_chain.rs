@@ -14,7 +14,7 @@ use crate::handlers::write::ExtraOps;
 use crate::metrics::admission_steps::StepTimer;
 use crate::registry::Resource;
 
-/// The attributes of a request's write.
+/// Builds the admission attributes for the write that a request makes.
 pub(crate) fn attributes(
     cx: &Context,
     resource: &Resource,
@@ -70,8 +70,8 @@ pub(crate) fn body_kind(resource: &Resource, subresource: &str) -> GroupVersionK
     }
 }
 
-/// Sets the object that plugins see: the object as it will be stored, in the request's version. Returns the original object if it had to be
-/// converted for that.
+/// Sets the object that admission plugins see in `attributes`: the object as it will be stored, but in the request's API version. If
+/// `object` had to be converted to that version, returns the unconverted object.
 pub(crate) fn show(
     attributes: &mut Attributes,
     resource: &Resource,
@@ -88,7 +88,7 @@ pub(crate) fn show(
 }
 
 impl Core {
-    /// Whether a webhook or a policy may read the objects of a write.
+    /// Returns whether an admission webhook or policy may need to read the whole object of this write.
     pub fn reads_whole_object(&self, attributes: &Attributes) -> bool {
         let mut plugins = self.plugins.iter();
         plugins.any(|plugin| plugin.reads_whole_object(attributes))
@@ -132,21 +132,23 @@ impl Core {
         Ok(())
     }
 
-    /// Runs mutating and then validating admission, for a write that does not change a stored object.
+    /// Runs mutating and then validating admission, for a request that does not create or update a stored object, such as a delete or a
+    /// connect.
     ///
     /// # Errors
     ///
-    /// Returns the first plugin's rejection.
+    /// Returns the rejection of the first plugin that rejects the request.
     pub async fn admit_and_validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         self.admit(attributes).await?;
         self.validate(attributes).await
     }
 
-    /// Collects the plugins' plans of what must be committed with the object. The caller must keep the plans until the write is done.
+    /// Asks each admission plugin what must be committed together with the object, and returns their plans. The caller must keep the plans
+    /// until the write is done.
     ///
     /// # Errors
     ///
-    /// Returns the first plugin's rejection.
+    /// Returns the rejection of the first plugin that rejects the write.
     pub async fn settle(&self, attributes: &Attributes) -> Result<Vec<CommitPlan>, Status> {
         let mut settled = Vec::new();
         for plugin in &self.plugins {

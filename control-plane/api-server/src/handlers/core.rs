@@ -23,7 +23,7 @@ use crate::storage::encryption::EncryptedStore;
 use crate::storage::event_ttl::EventLeases;
 use crate::storage::store::Store;
 
-/// The API server without its listeners.
+/// The state and components that the API server's request handlers share: everything except the network listeners.
 pub(crate) struct Core {
     pub store: Arc<dyn Store>,
     pub caches: Arc<Caches>,
@@ -42,7 +42,7 @@ pub(crate) struct Core {
     pub settings: Settings,
     /// Paths that serve a fixed document.
     pub documents: Vec<(&'static str, crate::handlers::Document)>,
-    /// Further paths with handlers of their own.
+    /// The extensions, each of which serves additional URL paths with its own handler.
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,
@@ -61,8 +61,8 @@ pub(crate) struct Core {
     pub webhooks: WebhookServers,
     /// Cancelled when a shutdown begins. It ends the listener and the watches.
     pub stop: CancellationToken,
-    /// Cancelled once the last request has been answered. It ends what requests rely on, such as the caches' feed and the tunnels to
-    /// webhooks.
+    /// A token that is cancelled during shutdown, once the last request has been answered. It stops the tasks that requests rely on, such
+    /// as the feed of the watch caches and the tunnels to webhooks.
     pub drained: CancellationToken,
 }
 

@@ -22,7 +22,7 @@ pub struct VirtualRequest<'a> {
     pub namespace: &'a str,
     /// The name of the parent object if the request is for a subresource, and otherwise empty.
     pub name: &'a str,
-    /// The body: checked against its type and defaulted.
+    /// The request body, after it was checked against its type and its defaults were applied.
     pub object: Value,
     pub dry_run: bool,
 }
@@ -56,7 +56,8 @@ pub struct ExtensionRequest<'a> {
 pub struct Write<'a> {
     pub user: &'a UserInfo,
     pub origin: &'a Origin,
-    /// The request, which may name a collection or another object.
+    /// The attributes of the request that caused this write. The request may name a collection, or an object other than the one that is
+    /// written.
     pub info: &'a RequestInfo,
     pub headers: &'a HeaderMap,
     pub kind: &'a Kind,
@@ -69,7 +70,7 @@ pub struct Write<'a> {
 /// The parts of the API server that an [`Extension`] may use.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
-    /// Returns the server's store, which encrypts and decrypts for an extension as it does for the server.
+    /// Returns the server's store. An extension's values are encrypted and decrypted in the same way as the server's own.
     fn store(&self) -> &dyn Store;
 
     fn backend(&self) -> Arc<dyn Backend>;
@@ -118,7 +119,8 @@ pub trait Extension: Send + Sync + 'static {
         false
     }
 
-    /// Operations that join the transaction of a write. Every write calls this, so it must be cheap.
+    /// Returns additional store operations to commit in the same transaction as the given write. It is called for every write, so it must
+    /// be cheap.
     fn record(&self, _write: &Write<'_>) -> Vec<Op> {
         Vec::new()
     }

@@ -104,7 +104,7 @@ pub(crate) fn merge(
     applied.map_err(rejection)
 }
 
-/// Returns whether an apply is forced, or 422 if it names no field manager.
+/// Returns whether an apply request is forced. Fails with 422 if the request names no field manager.
 pub(super) fn is_forced(cx: &Context) -> Result<bool, Status> {
     if cx.query.field_manager.is_empty() {
         let path = FieldPath::root("fieldManager");

@@ -30,7 +30,8 @@ const DISCOVERY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Handler = fn(&Core, &Context, &str) -> Result<Response, Status>;
 
-/// Path prefix and the handler of everything below it (the rest of the path is handed in, without a leading slash).
+/// The routes of non-resource paths: each path prefix with the handler for everything below it. The handler receives the rest of the path
+/// without a leading slash.
 const TABLE: &[(&str, Handler)] = &[
     ("/healthz", health::run),
     ("/livez", health::run),
@@ -43,10 +44,11 @@ const TABLE: &[(&str, Handler)] = &[
     ("/openapi/v3", openapi::v3),
 ];
 
-/// Handles a request for a path.
+/// Handles a request for a non-resource path.
 ///
 /// # Errors
-/// 404 for paths without a handler, 405 for methods other than GET.
+///
+/// Returns 404 for a path without a handler, and 405 for a method that the path does not support.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
     if let Some((extension, rest)) = extension(core, &cx.info.path) {
         return call_extension(core, &cx, extension.as_ref(), rest, body).await;
@@ -175,8 +177,8 @@ fn index(core: &Core) -> Response {
     Response::json(StatusCode::OK, json!({"paths": paths}).to_string())
 }
 
-/// Serves `/version` with the fields of KEP-4330. Unlike upstream, it does not report a newer binary's version: clients such as Helm choose
-/// APIs by `minor` and `gitVersion`, and must not notice an upgrade of Xebec.
+/// Serves `/version` with the fields of KEP-4330. Unlike upstream, it always reports the cluster's Kubernetes version, even if the binary
+/// supports a newer one. Clients such as Helm choose APIs by `minor` and `gitVersion`, so an upgrade of Xebec must not change them.
 fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
     let minor = features::current().version().minor();
     let body = json!({

@@ -67,10 +67,11 @@ pub(crate) fn check_uid(
     }
 }
 
-/// Checks a changed object after mutating admission, which may have removed its resourceVersion. Without one the update is
-/// unconditional, if the kind allows that.
+/// Checks the resourceVersion and uid of an updated object after mutating admission, which may have removed the resourceVersion. An update
+/// without a resourceVersion is unconditional, if the kind allows that.
 ///
-/// Upstream responds to a patch with another uid with 422. Agents and controllers of Xebec take 409 to mean that the object was replaced.
+/// A uid that differs from the stored one gives 409, which Xebec's agents and controllers take to mean that the object was replaced. For a
+/// patch, upstream responds with 422 instead.
 pub(crate) fn check_update(
     resource: &Resource,
     object: &mut Value,

@@ -1,6 +1,7 @@
-//! The review kinds: questions about permissions and identity, evaluated at once and never stored.
+//! The review kinds, such as SubjectAccessReview and TokenReview, which ask about permissions and identity. They are evaluated at once and
+//! never stored.
 //!
-//! They are created like objects; the result is in their status. Knows nothing of HTTP.
+//! A client creates a review like any other object, and finds the result in its status. This module does not depend on HTTP.
 //!
 //! Upstream: `pkg/registry/authorization`.
 
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 pub(crate) use resources::review_resources;
 
-/// Evaluates reviews. Cheap to clone.
+/// Evaluates the authentication and authorization review kinds, such as TokenReview and SubjectAccessReview. Cheap to clone.
 #[derive(Clone)]
 pub struct Reviews {
     authentication: Authentication,

@@ -19,9 +19,9 @@ pub struct Settings {
     pub advertise_address: SocketAddr,
     /// The Service range of the primary IP family, as network and prefix length.
     pub service_cidr: (IpAddr, u8),
-    /// The other ranges from which Services are allocated, which may change while the server runs.
+    /// The Service range of the secondary IP family and the node port range. Both may change while the server runs.
     pub service_ranges: SharedServiceRanges,
-    /// `gitVersion` of `/version`.
+    /// The value of the `gitVersion` field in the response of `/version`.
     pub version: String,
     /// `gitCommit` of `/version`.
     pub commit: String,

@@ -1,5 +1,5 @@
-//! The handlers of subresources, each with one file and one row in a table. Subresources that return their object and update a part of it
-//! are rows of `validation`'s `subresources.rs`.
+//! The handlers of subresources. Each has one file and one row in a table. Subresources that only return their object and update a part of
+//! it are instead listed in `subresources.rs` of the crate `validation`.
 //!
 //! Upstream: `pkg/registry/core/pod/rest`.
 

@@ -1,4 +1,5 @@
-//! The parts of an object that a write does not read stay JSON text, and the parsed object has placeholders for them (ADR 0090).
+//! Avoids parsing the parts of an object that a write does not read. Those parts stay JSON text, and the parsed object has placeholders for
+//! them (ADR 0090).
 
 mod untouched;
 
@@ -14,7 +15,8 @@ use crate::registry::Resource;
 use crate::registry::types::Types;
 use untouched::{Splice, Untouched};
 
-/// Returns whether parts of the resource's objects may stay text. A custom resource that is converted needs its whole metadata.
+/// Returns whether parts of this resource's objects may be left as unparsed JSON text. They may not for a custom resource that is converted
+/// between versions, because the conversion needs the whole metadata.
 fn allows_text(resource: &Resource) -> bool {
     if resource.kind.is_custom() {
         resource.conversion.is_none() && resource.view.is_none()
@@ -23,8 +25,8 @@ fn allows_text(resource: &Resource) -> bool {
     }
 }
 
-/// Returns whether all managers in the `list` wrote the request's version. Custom resources often have managers of older versions, whose
-/// entries cannot be edited as text.
+/// Returns whether every entry of the `managedFields` JSON `list` has the request's API version. Custom resources often have entries of
+/// older versions, which cannot be edited as text.
 fn has_one_version(resource: &Resource, list: &[u8]) -> bool {
     scan::items(list).all(|entry| {
         let version = scan::find(entry, &["apiVersion"]).and_then(scan::text);
@@ -32,8 +34,8 @@ fn has_one_version(resource: &Resource, list: &[u8]) -> bool {
     })
 }
 
-/// Returns the fields of `spec` that may stay unparsed: the request cannot change them, and neither validation nor a built-in admission
-/// plugin reads them for it.
+/// Returns the fields of `spec` that may stay unparsed for this request. The request cannot change them, and neither validation nor a
+/// built-in admission plugin reads them while it is handled.
 fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
     let action = match cx.info.subresource.as_str() {
         "" => cx.info.verb,
@@ -61,8 +63,8 @@ pub(crate) struct Unparsed<'a> {
 impl<'a> Unparsed<'a> {
     /// Splits a stored object into its parsed value and its unparsed parts. Returns `None` if it must be parsed whole.
     ///
-    /// With a merge `patch`, what it does not touch of a custom resource stays text too. The caller must then change nothing else but
-    /// metadata, and the object must have been stored under the current schema.
+    /// If a merge `patch` is given for a custom resource, the parts that the patch does not touch also stay unparsed. The caller must then
+    /// change nothing but the metadata and what the patch changes, and the object must have been stored under the current schema.
     pub fn split(
         cx: &Context,
         resource: &Resource,
@@ -128,8 +130,8 @@ impl<'a> Unparsed<'a> {
         })
     }
 
-    /// Updates the unparsed `managedFields` like [`track`](super::field_manager::track), and returns whether they are unchanged. Returns
-    /// `None` if that function must be used instead.
+    /// Updates `managedFields` like [`track`](super::field_manager::track), but while they remain unparsed text. Returns whether they are
+    /// unchanged, or `None` if that is not possible and the caller must use that function instead.
     pub fn track(
         &mut self,
         cx: &Context,

@@ -31,7 +31,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Passes a create to the handler of `plural`, in which a subresource follows a slash.
+/// Passes a create request to the handler of the virtual resource `plural`. For a subresource, `plural` has the form
+/// `resource/subresource`.
 pub(crate) async fn create(
     core: &Core,
     cx: &Context,
@@ -83,10 +84,12 @@ pub(crate) fn body_of(cx: &Context, expected: &Expected<'_>, body: &[u8]) -> Res
     Ok(object)
 }
 
-/// Checks a value against its type and sets the type's defaults; returns the fields that it does not have.
+/// Checks an object against the schema of the expected kind, and applies the kind's defaults. Returns an error entry for each field that
+/// the schema does not have.
 ///
 /// # Errors
-/// 400 for a value that does not fit its type.
+///
+/// Returns 400 for a value that does not fit its type.
 pub(crate) fn typed(
     expected: &Expected<'_>,
     object: &mut Value,

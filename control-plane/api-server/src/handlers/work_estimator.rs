@@ -13,13 +13,13 @@ use crate::handlers::Core;
 const HEAVY_BYTES: usize = 64 << 10;
 /// The number of scan steps from which a request takes milliseconds. One step takes on the order of ten nanoseconds.
 const HEAVY_STEPS: usize = 200_000;
-/// The cost, in scan steps, of finding and taking one object.
+/// The estimated cost of finding one object in the cache and taking it, in scan steps. A step takes on the order of ten nanoseconds.
 const STEPS_PER_OBJECT: usize = 4;
 /// The cost, in scan steps, of comparing one label of an object.
 const STEPS_PER_LABEL: usize = 1;
 /// The cost, in scan steps, of searching an object's JSON for one field.
 const STEPS_PER_FIELD: usize = 50;
-/// The cost, in scan steps, of computing an object's state at an earlier revision.
+/// The estimated cost of computing an object's state at an earlier revision, measured in steps of a scan over the objects.
 const STEPS_INTO_THE_PAST: usize = 20;
 /// The paths that always count as heavy work, because their documents describe everything that is served.
 const HEAVY_PATHS: [&str; 2] = ["/openapi/", "/metrics"];
@@ -28,7 +28,7 @@ const HEAVY_PATHS: [&str; 2] = ["/openapi/", "/metrics"];
 const OBJECTS_PER_SEAT: usize = 100;
 /// The number of written bytes that cost one flow control seat.
 const BYTES_PER_SEAT: usize = 100_000;
-/// The number of notified watches that cost a write one flow control seat. The watches share one encoding of the event.
+/// A write is charged one flow control seat for every this many watches that it notifies. The watches share one encoding of the event.
 const WATCHES_PER_SEAT: usize = 100;
 
 /// Returns the number of flow control seats that a request needs. Its priority level caps that number.

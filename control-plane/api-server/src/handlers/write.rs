@@ -52,7 +52,7 @@ pub(crate) enum Outcome {
     Unchanged,
     /// The object has changed since it was read. Holds its current state, or `None` if it does not exist.
     Changed(Option<Arc<CachedObject>>),
-    /// The object is unchanged, but a condition of the extra operations failed.
+    /// Nobody else has changed the object since it was read, but one of the additional conditions in the transaction's `ExtraOps` failed.
     ExtraCompareFailed,
 }
 

@@ -34,7 +34,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 const PAGE_LENGTH: usize = 500;
 /// The maximum memory for all objects of a resource while they are listed.
 const LIST_BYTES_LIMIT: usize = 128 << 20;
-/// The longest event, in bytes.
+/// The maximum size of one watch event from an aggregated API server, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;
 
 /// Returns a stream of all objects of an aggregated API's resource, followed by every change.

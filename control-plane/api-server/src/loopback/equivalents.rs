@@ -1,4 +1,5 @@
-//! Equivalent resources and conversion for admission, from the registry's snapshot.
+//! Gives admission plugins the resources that are equivalent to a requested resource, and converts objects between them. The data comes
+//! from the registry's current snapshot.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/mapper.go`.
 

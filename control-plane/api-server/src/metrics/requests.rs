@@ -1,4 +1,5 @@
-//! Counts and times requests. Labels name only what is served: paths that clients make up do not become series.
+//! Metrics that count and time requests. Their labels name only resources and paths that the server serves, so clients cannot create new
+//! series by requesting arbitrary paths.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/metrics`.
 
@@ -26,7 +27,7 @@ const SECONDS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
     10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
 ];
-/// The paths that are timed, and named in the label `subresource`.
+/// The non-resource paths whose requests are timed in the metrics. The path is the value of the label `subresource`.
 const PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 #[rustfmt::skip]
 const LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
@@ -87,13 +88,13 @@ static DEPRECATED: Removable<Gauge, 5> = Removable::new(
     &[],
 );
 
-/// The number of series with the code 403 beyond which new ones name no resource. Any user can cause such series, and must not exhaust the
-/// metric's limit.
+/// The number of metric series with the status code 403 after which new such series no longer name the resource. Any user can cause such
+/// series, and must not be able to exhaust the metric's limit on series.
 const MAX_FORBIDDEN_SERIES: usize = 2000;
 static FORBIDDEN_SERIES: AtomicUsize = AtomicUsize::new(0);
 
-/// Initializes the series of failed reads and writes at zero. The usual alerting rules add errors to slow requests, and a sum with no
-/// series is empty.
+/// Initializes the metric series of failed reads and writes at zero. The usual alerting rules add the number of errors to the number of
+/// slow requests, and that sum would be empty if the error series did not exist.
 pub(super) fn register() {
     for verb in ["GET", "POST"] {
         let labels = ["", "", "", "", "", verb, ""];
@@ -102,7 +103,7 @@ pub(super) fn register() {
     }
 }
 
-/// Frees the series whose group and resource are gone.
+/// Removes the request metric series of resources that no longer exist. `is_gone` is called with each series' API group and resource.
 pub(crate) fn remove_resources(is_gone: impl Fn(&str, &str) -> bool) {
     let keep = |labels: &[&str]| !is_gone(labels[1], labels[2]);
     REQUESTS.retain(|labels| {

@@ -8,17 +8,20 @@ use flow_control::{Budget, Reservation};
 
 use crate::endpoints::Request;
 
-/// The size below which a request head is not counted. Tokens with hundreds of groups stay below it.
+/// The size in bytes below which a request's headers do not count towards the memory limit for large request heads. Even a token with
+/// hundreds of groups stays below it.
 const SMALL_BYTES: usize = 16 << 10;
 /// The memory overhead of one header, in addition to its text.
 const BYTES_PER_HEADER: usize = 64;
 
 static HEADS: LazyLock<Budget> = LazyLock::new(|| Budget::new(64 << 20));
 
-/// Charges a large head to the client's address, until the result is dropped.
+/// Counts the size of a large request head (path, query and headers) against the memory share of the client's address, until the returned
+/// reservation is dropped. Returns `None` for a small head.
 ///
 /// # Errors
-/// 429 where that address has used its share.
+///
+/// Returns 429 if that address has used up its share.
 pub(super) fn reserve(request: &Request) -> Result<Option<Reservation<'static>>, Status> {
     let headers = request
         .headers

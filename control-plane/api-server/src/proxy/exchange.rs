@@ -89,7 +89,7 @@ pub(crate) fn passed_on(response: http::Response<Incoming>) -> Response {
     }
 }
 
-/// Copies in both directions until both sides are done.
+/// Copies data in both directions between the upgraded client connection and the upgraded backend connection, until both sides are done.
 async fn join(client: OnUpgrade, backend: OnUpgrade) {
     match tokio::try_join!(client, backend) {
         Ok((client, backend)) => relay::join(TokioIo::new(client), TokioIo::new(backend)).await,

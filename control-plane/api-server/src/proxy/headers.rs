@@ -80,7 +80,7 @@ pub(crate) fn outgoing(client: &HeaderMap, upgrades: bool) -> HeaderMap {
 pub(crate) struct ProxyPrefix {
     /// The path prefix, such as `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
     pub prefix: String,
-    /// The path as the client asked for it.
+    /// The request path exactly as the client sent it.
     pub path: String,
 }
 

@@ -183,7 +183,7 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
     }
 }
 
-/// A start tag; names are in lower case.
+/// A parsed HTML start tag. The names of the tag and of its attributes are in lower case.
 struct Tag {
     name: String,
     /// Each attribute's name and the byte range of its value.

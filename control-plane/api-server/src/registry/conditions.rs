@@ -1,4 +1,4 @@
-//! Conditions in an object's status, as the API server itself sets them.
+//! Helpers for the conditions that the API server itself sets in an object's status.
 
 use api_machinery::{ObjectExt, ObjectMutExt};
 use serde_json::Value;

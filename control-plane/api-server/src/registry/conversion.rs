@@ -107,7 +107,7 @@ pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<C
         .map(|(.., funcs)| Conversion::BuiltIn(funcs))
 }
 
-/// Converts an object of a built-in kind from any served version.
+/// Converts an object of a built-in kind from any served version to its storage version, in place.
 pub fn to_storage_version(object: &mut Value) {
     let (group, version) = object.api_version().split_once('/').unwrap_or_default();
     if let Some(conversion) = conversion_for(group, version, object.kind()) {

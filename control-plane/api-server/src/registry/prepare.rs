@@ -49,7 +49,7 @@ pub(crate) fn ensure_namespace(
     }
 }
 
-/// Prepares and validates a new object, whose name must already be set.
+/// Prepares and validates a new object, whose name must already be set. Returns the warnings for the client.
 ///
 /// # Errors
 ///
@@ -132,10 +132,12 @@ pub(crate) fn update(
     Ok(warnings)
 }
 
-/// Prepares and checks an update through `/status`: only status and metadata change, and of some kinds not even that.
+/// Prepares and validates an update through `/status`, and returns its warnings. Only the status and the metadata can change, and for some
+/// kinds not even the metadata.
 ///
 /// # Errors
-/// 422 with every field that is wrong.
+///
+/// Returns 422 with every invalid field.
 pub(crate) fn update_status(
     resource: &Resource,
     object: &mut Value,
@@ -160,10 +162,11 @@ pub(crate) fn update_status(
     Ok(warnings)
 }
 
-/// Prepares and checks an update through a subresource that changes a part of the object.
+/// Prepares and validates an update through a subresource that changes a part of the object.
 ///
 /// # Errors
-/// 422 with every field that is wrong.
+///
+/// Returns 422, with a list of all invalid fields.
 pub(crate) fn update_part(
     resource: &Resource,
     part: &SubresourceUpdate,
@@ -247,7 +250,8 @@ fn check_size(resource: &Resource, object: &Value, old: Option<&Value>) -> Resul
     invalid(resource, object, errors)
 }
 
-/// Validates a metadata update. Each error is repeated `checks` times, because upstream validates metadata that often.
+/// Validates a metadata update. Each error is repeated `checks()` times, because upstream validates the metadata that many times and
+/// reports the error each time.
 fn metadata_errors(
     resource: &Resource,
     object: &Value,
@@ -362,7 +366,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn objects_differ_if_their_copies_without_metadata_are_unequal(has_status in any::<bool>(), new in object(), old in object()) {
+        fn objects_differ_only_by_spec_or_by_status_if_the_kind_has_no_status_subresource(has_status in any::<bool>(), new in object(), old in object()) {
             let desired = |object: &Value| {
                 let mut members = object.as_object().expect("an object").clone();
                 members.retain(|name, _| name == "spec" || name == "status" && !has_status);

@@ -30,7 +30,7 @@ pub(crate) struct Resource {
     /// The watch cache of the objects, which holds them in this version unless there is a `conversion`. `None` for kinds that are not
     /// stored.
     pub cache: Option<Arc<KindCache>>,
-    /// The view that fills the cache, if a webhook converts objects to this version.
+    /// The [`View`] that fills this resource's cache with converted objects, if a webhook converts the stored objects to this version.
     pub view: Option<Arc<View>>,
     pub strategy_options: &'static StrategyOptions,
     /// The type of the resource's objects in this version.
@@ -85,8 +85,8 @@ impl Resource {
         Schema::global().unset(self.stored_type?, field)
     }
 
-    /// Removes empty lists, and the `empty` fields that the client sent, from a validated object, because upstream's storage preserves
-    /// neither.
+    /// Removes empty lists from a validated object, and also the fields listed in `empty`, which the client sent with an empty value.
+    /// Upstream's storage preserves neither.
     pub fn forget_empty(&self, object: &mut Value, empty: &[EmptyField]) {
         empty.iter().for_each(|field| field.take_out(object));
         if let Some(id) = self.stored_type {
@@ -208,8 +208,11 @@ impl Resource {
         }
     }
 
-    /// Like `wait_until_fresh`, for callers that read only some objects, which stay readable while a webhook fails on another object. In
-    /// that case it returns the cache of the stored objects, so that `present` can convert only those requested.
+    /// Waits like `wait_until_fresh`, but tolerates a conversion webhook that fails on some object. It is for callers that read only some
+    /// objects, which should stay readable then.
+    ///
+    /// Returns `None` normally. If conversion has failed, it returns the cache of the objects in their storage version, so that `present`
+    /// can convert only the requested ones.
     ///
     /// # Errors
     ///
@@ -268,7 +271,7 @@ impl Resource {
         }
     }
 
-    /// The cache of the objects as they are stored.
+    /// Returns the cache of this resource's objects in their storage version.
     pub fn source(&self) -> Option<&Arc<KindCache>> {
         match &self.view {
             Some(view) => Some(&view.source),

@@ -24,7 +24,7 @@ pub(crate) use documents::Document;
 
 type ByPlural = HashMap<String, Arc<Resource>>;
 
-/// Everything that is served at one moment.
+/// A snapshot of all kinds and resources that the API server serves at one moment.
 pub(crate) struct RegistrySnapshot {
     pub table: KindTable,
     by_group: HashMap<String, HashMap<String, ByPlural>>,
@@ -62,7 +62,7 @@ impl RegistrySnapshot {
         self.by_group.get(group)?.get(version)?.get(plural)
     }
 
-    /// The resource in its preferred version.
+    /// Returns the resource with this group and plural name in its preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         let version = self.table.group_resource(group, plural)?.versions.first()?;
         self.get(group, version, plural)
@@ -124,7 +124,7 @@ impl Registry {
         self.snapshot.load().get(group, version, plural).cloned()
     }
 
-    /// One resource of the current snapshot, in its preferred version.
+    /// Looks up a resource in the current registry snapshot, and returns it in its preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<Arc<Resource>> {
         self.snapshot.load().preferred(group, plural).cloned()
     }
@@ -134,7 +134,7 @@ impl Registry {
         self.snapshot.store(Arc::new(next));
     }
 
-    /// Records that every CRD up to a revision is in the snapshot.
+    /// Records that the registry's snapshot reflects all changes of CRDs up to `revision`.
     pub fn reached(&self, revision: Revision) {
         self.revision.send_replace(revision);
     }

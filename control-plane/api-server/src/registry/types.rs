@@ -24,7 +24,7 @@ pub(crate) use schema_node::CustomType;
 /// The type of a resource's objects: a built-in type, or the schema of a custom resource.
 #[derive(Clone)]
 pub(crate) enum Types {
-    /// A built-in kind with its type and strategy. A kind without a type accepts every object.
+    /// A built-in kind, with its type in the schema table and its REST strategy. If the type is `None`, every object is accepted.
     BuiltIn(Option<TypeId>, &'static dyn RestStrategy),
     Custom(Arc<Version>),
 }
@@ -53,7 +53,7 @@ impl Types {
         }
     }
 
-    /// The type of a built-in kind.
+    /// Returns the schema type id of a built-in kind, or `None` for a custom resource.
     pub fn id(&self) -> Option<TypeId> {
         match self {
             Self::BuiltIn(id, _) => *id,
@@ -164,7 +164,8 @@ impl Types {
         }
     }
 
-    /// Returns a new object's `managedFields` as JSON, or `None` if [`Self::track`] must compute them.
+    /// Computes a new object's `managedFields` as JSON by a fast path. Returns `None` if the fast path does not apply, in which case
+    /// [`Self::track`] must compute them.
     pub fn track_created(&self, author: &ManagerOptions<'_>, new: &Value) -> Option<Vec<u8>> {
         match self {
             Self::BuiltIn(id, _) => managed_fields_after_create(&typed(author, (*id)?), new),
@@ -174,7 +175,8 @@ impl Types {
         }
     }
 
-    /// Returns the JSON `list` of an object's `managedFields` as an update changes it, or `None` if [`Self::track`] must compute it.
+    /// Takes `list`, the JSON of an object's `managedFields`, and returns it as it is after the update from `live` to `new`. Returns `None`
+    /// if [`Self::track`] must compute the result instead.
     pub fn track_updated<'l>(
         &self,
         author: &ManagerOptions<'_>,

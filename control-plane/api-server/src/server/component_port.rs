@@ -54,8 +54,8 @@ impl ComponentPort {
         response
     }
 
-    /// Binds the address, waiting until it is free. Waiting fails no health check, because a second master on the same host is healthy and
-    /// may be upgraded.
+    /// Binds the address, and retries until it is free. No health check fails in the meantime, because a second master on the same host,
+    /// whose port is taken by the first, must still count as healthy so that it can be upgraded.
     async fn bind(self, address: SocketAddr) -> TcpListener {
         let mut has_warned = false;
         loop {

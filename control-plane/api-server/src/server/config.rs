@@ -22,11 +22,12 @@ pub struct Inside {
     pub reader: Arc<dyn ObjectReader>,
     pub backend: Arc<dyn Backend>,
     pub interfaces: Arc<dyn ObjectInterfaces>,
-    /// Dials webhooks.
+    /// The dialer through which the API server connects to webhooks.
     pub dialer: Arc<Dialer>,
 }
 
-/// Authentication, authorization, admission, and the handlers of kinds that are not stored.
+/// The API server's security components: authentication, authorization and admission. It also holds the handlers of the kinds that are not
+/// stored.
 pub struct Security {
     pub authenticator: Arc<dyn Authenticator>,
     pub authorizer: Arc<dyn Authorizer>,
@@ -51,12 +52,12 @@ pub struct Config {
     pub encryption_key: Option<PathBuf>,
     /// The configuration of the audit log. `None` disables audit logging.
     pub audit: Option<AuditConfig>,
-    /// Paths that serve a document for everybody (OpenID discovery).
+    /// The documents that are served to everybody, each with its URL path. They are the OpenID discovery documents.
     pub documents: Vec<(&'static str, Document)>,
     /// Further paths with handlers of their own.
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,
-    /// Builds authentication, authorization and admission once the caches exist.
+    /// A function that builds authentication, authorization and admission. It is called once the watch caches exist.
     pub security: Box<dyn FnOnce(Inside) -> Security + Send>,
 }

@@ -45,14 +45,14 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the head of a request may take.
+/// The timeout for receiving a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A request's headers, URL included, have at most this many bytes over HTTP/2: label selectors may be long.
+/// The maximum size of a request's HTTP/2 headers, including its URL, in bytes. It is large because label selectors may be long.
 const HEADER_BYTES: u32 = 256 << 10;
 /// The maximum number of concurrent requests on one HTTP/2 connection, as in Kubernetes, whose clients open further connections when they
 /// need more.
 const STREAMS_PER_CONNECTION: u32 = 100;
-/// How long a connection is kept that answers no HTTP/2 ping.
+/// How long the server waits for the response to an HTTP/2 ping before it closes the connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum size of the send buffer of one HTTP/2 stream.

@@ -37,7 +37,8 @@ pub struct SecurityOptions {
 }
 
 impl SecurityOptions {
-    /// Reloads files and issuers' keys, and reports what fails. Never returns.
+    /// Keeps reloading the authentication, authorization and admission configuration files and the token issuers' keys, and reports
+    /// failures to `health`. Never returns.
     pub async fn maintain(&self, health: &Health) {
         tokio::join!(
             self.authentication.maintain(health),
@@ -58,7 +59,7 @@ pub struct SecurityConfig {
     pub default_tolerations: DefaultTolerations,
 }
 
-/// All that is needed to build authentication, authorization and admission once there are caches to read.
+/// The keys and settings from which authentication, authorization and admission are built once the watch caches are available.
 pub struct SecurityParts {
     trust: ClientTrust,
     keys: TokenKeys,

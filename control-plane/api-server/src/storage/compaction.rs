@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::storage::cache::Caches;
 
-/// How often history is compacted, and how much of it is kept.
+/// The interval between compactions of the store's history. It is also the span of history that a compaction keeps.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// How many times in each interval parsed forms are dropped.
+/// How many times per compaction interval the parsed copies of cached objects are dropped, to free memory.
 const CLEARINGS: u32 = 10;
-/// The number of clearings (see `CLEARINGS`) for which the caches keep a change: longer than the interval between bookmarks, and than
-/// upstream's 75 s.
+/// How long the caches keep a change, as a number of the periods at which parsed objects are dropped (see `CLEARINGS`). The resulting time
+/// is longer than the interval between bookmarks, and longer than upstream's 75 s.
 const HISTORY_CLEARINGS: usize = 3;
 
 /// Compacts the history periodically until `stop` is cancelled. Several API servers may do so at once, because compacting twice is

@@ -24,15 +24,16 @@ pub(crate) use encrypted_store::EncryptedStore;
 pub use initial_keys::InitialKeys;
 pub use offline::decrypt_entries;
 
-/// The root key's file below `DATA_DIR/server`, mode 600, equal on all masters.
+/// The name of the file below `DATA_DIR/server` that holds the root encryption key. It has the mode 600, and the same content on all
+/// masters.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
 
 const SECRETS_PREFIX: &str = "/registry/secrets/";
 /// The key prefix under which the change journal keeps earlier states of Secrets.
 pub const HISTORY_SECRETS_PREFIX: &str = "/xebec-history/secrets/";
-/// Key prefixes whose values are encrypted, as Kubernetes recommends at the least.
+/// The key prefixes whose values are encrypted. They cover Secrets, which is the minimum that Kubernetes recommends.
 const ENCRYPTED_PREFIXES: &[&str] = &[SECRETS_PREFIX, HISTORY_SECRETS_PREFIX];
-/// Where the encrypted data keys are stored: outside what the caches read.
+/// The store key under which the encrypted data keys are stored. It is outside the key range that the caches read.
 const RING_KEY: &str = "/xebec/encryption-keys";
 
 /// Why encrypted values cannot be read.
@@ -68,8 +69,8 @@ fn is_encrypted(key: &[u8]) -> bool {
         .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
-/// Returns whether the key holds an earlier state of a Secret. A key rotation by 0.3, after a rollback, leaves such values unreadable,
-/// which must not block anything else.
+/// Returns whether the key holds an earlier state of a Secret in the change journal. If the cluster is rolled back to Xebec 0.3 and the
+/// encryption key is rotated there, such values become unreadable. That must not block anything else.
 fn is_history(key: &[u8]) -> bool {
     key.starts_with(HISTORY_SECRETS_PREFIX.as_bytes())
 }

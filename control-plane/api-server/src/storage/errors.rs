@@ -1,4 +1,4 @@
-//! The store's and the cache's failures as the `Status` that a client gets.
+//! Converts errors of the store and of the watch cache to the `Status` that a client gets.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/errors`.
 

@@ -12,10 +12,11 @@ use crate::storage::store::{Store, StoreError};
 pub(crate) const EVENTS_PREFIX: &str = "/registry/events/";
 /// How long an Event is kept.
 const EVENT_TTL_SECONDS: i64 = 3600;
-/// How long Events join the same lease; they live up to this much longer.
+/// How long newly written Events are attached to the same store lease. An Event may therefore outlive its TTL by up to this time.
 const SHARED_FOR: Duration = Duration::from_secs(60);
 
-/// The lease that Events of this minute share.
+/// The store lease that is attached to new Events, with the time at which it was granted. All Events that are written within a minute of
+/// that time share it.
 #[derive(Default)]
 pub(crate) struct EventLeases(Mutex<Option<(i64, Instant)>>);
 

@@ -1,7 +1,7 @@
 //! A store in memory, for test clusters, and for tests and benchmarks of the layers above the store.
 //!
-//! Keeps full history until it is compacted and behaves as a one-member store would, but forgets all when dropped. It checks
-//! no fences, since its only user is always the leader.
+//! It keeps the full history until it is compacted, and behaves as a one-member store would, but loses all data when it is dropped. It does
+//! not check the fences that reject a former leader's writes, because its only user is always the leader.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -35,7 +35,7 @@ struct Inner {
     next_lease: i64,
 }
 
-/// A revisioned map in memory.
+/// An in-memory key-value store with revisions.
 #[derive(Clone)]
 pub struct MemoryStore {
     inner: Arc<Mutex<Inner>>,
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_compare_runs_the_other_branch() {
+    async fn transaction_whose_compare_fails_runs_the_otherwise_branch() {
         let store = MemoryStore::default();
         let create = || Txn {
             compares: vec![Compare::ModRevision {

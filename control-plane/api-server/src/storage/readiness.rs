@@ -1,4 +1,4 @@
-//! The probe behind `/readyz`: it does what a read does, so it fails when reads would.
+//! The readiness probe behind `/readyz`. It takes the same steps as a read request, so it fails whenever reads would fail.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/storagebackend/factory`.
 
@@ -47,7 +47,8 @@ pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
 #[error("no quorum: a majority of the masters has not confirmed a read for {QUORUM_TIMEOUT:?}")]
 struct NoQuorum;
 
-/// Confirms quorum with a ReadIndex request. Errors are retried until the timeout, because an election causes some.
+/// Confirms with a ReadIndex request that the store has a quorum, and returns the revision from the response. Failed requests are retried
+/// until the timeout, because they can fail temporarily during an election.
 async fn quorum_read<F>(read_index: impl Fn() -> F) -> Result<Revision, NoQuorum>
 where
     F: Future<Output = Result<Revision, StoreError>>,

@@ -13,8 +13,8 @@ use crate::storage::store::Revision;
 
 pub(crate) use keys::Keys;
 
-/// The size of a change up to which the feed applies selectors. The feed serves all kinds, so it must not scan a large object once for each
-/// of thousands of watchers.
+/// The maximum size in bytes of a change to which the feed, the task that distributes store changes to watchers, applies the watchers'
+/// selectors. The feed serves all kinds, so it must not scan a large object once for each of thousands of watchers.
 const FEED_SELECTS_BYTES: usize = 64 << 10;
 
 /// The subset of a kind's objects that a request covers, and the revision at which it reads them.
@@ -58,7 +58,8 @@ impl Scope {
         }
     }
 
-    /// The objects among `keys` that `selection` matches. `namespace` is that of the keys, or empty.
+    /// Creates a scope that covers the objects among `keys` that `selection` matches. `namespace` is the namespace that the keys are in, or
+    /// empty.
     pub fn new(
         namespace: &str,
         keys: Keys,
@@ -74,7 +75,8 @@ impl Scope {
         }
     }
 
-    /// Returns the scope of all objects of a kind, without the updates that change none of these `members` of `metadata`.
+    /// Returns a watch scope that covers all objects of a kind, but reports an update only if it changes one of the `metadata` fields in
+    /// `members`.
     pub fn of_metadata(members: &'static [&'static str]) -> Self {
         Self {
             metadata: Some(members),
@@ -90,7 +92,7 @@ impl Scope {
         }
     }
 
-    /// The scope's keys.
+    /// Returns the range of keys that the scope covers.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
@@ -100,12 +102,12 @@ impl Scope {
         self.selection.node()
     }
 
-    /// Returns whether the scope selects every object among its keys.
+    /// Returns whether the scope has no selector that filters objects, so that it covers every object in its range of keys.
     pub fn is_unfiltered(&self) -> bool {
         self.selection.is_everything()
     }
 
-    /// Returns whether the scope's selectors match an object among its keys.
+    /// Returns whether `object` matches the scope's selectors. It does not check that the object's key is within the scope.
     pub fn selects(&self, object: &CachedObject) -> bool {
         self.selection.matches(object)
     }
@@ -130,13 +132,15 @@ impl Scope {
         }
     }
 
-    /// Returns whether the feed must wake a watcher of this scope for a change. A watcher applies its selectors to large changes itself.
+    /// Returns whether a watcher of this scope must be woken for `event`. It is always true for a large change if the scope has selectors,
+    /// because the watcher then applies the selectors itself.
     pub fn may_see(&self, event: &CacheEvent) -> bool {
         let is_costly = !self.is_unfiltered() && event.weight() > FEED_SELECTS_BYTES;
         is_costly || self.change(event).is_some()
     }
 
-    /// Returns the narrowest index key that covers the whole scope. The feed asks only the watchers under the keys of a change.
+    /// Returns the narrowest key of the watcher index that covers the whole scope: a node, an object, a namespace, or everything. A change
+    /// is offered only to the watchers that are indexed under one of its keys.
     pub fn interest(&self) -> Interest {
         if let Some(node) = self.selection.node() {
             return Interest::Node(node.into());

@@ -1,8 +1,8 @@
 //! The store, as the API server sees it: an ordered map of bytes with revisions.
 //!
-//! This trait is the only interface from the control plane to its datastore. It speaks etcd's terms (revision, lease,
-//! transaction, watch, compaction) so that the embedded store and an external etcd fit behind it alike. It knows
-//! nothing of Kubernetes, and nothing here knows what the store is made of.
+//! This trait is the only interface from the control plane to its datastore. It uses etcd's concepts (revision, lease, transaction, watch,
+//! compaction), so that both the embedded store and an external etcd can implement it. It is independent of Kubernetes types and of how the
+//! store is implemented.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/interfaces.go`.
 
@@ -21,7 +21,7 @@ pub(crate) const REQUEST_BYTES_LIMIT: usize = 3 << 20;
 pub struct Entry {
     pub key: Bytes,
     pub value: Bytes,
-    /// Revision of the put that created the key (a delete and a new put give a new one).
+    /// The revision of the put that created the key. A key that is deleted and put again gets a new create revision.
     pub create_revision: Revision,
     /// Revision of the newest put.
     pub mod_revision: Revision,
@@ -59,7 +59,7 @@ pub struct RangeResult {
     pub entries: Vec<Entry>,
     /// Whether the range has more entries than the limit allowed to return.
     pub more: bool,
-    /// Entries in the whole range at that revision, whatever the limit.
+    /// The number of entries in the whole range at the revision that was read, regardless of the request's limit.
     pub count: u64,
     /// The store's revision when the read was served.
     pub revision: Revision,
@@ -115,24 +115,24 @@ pub struct StoreEvent {
     pub key: Bytes,
     /// The revision of the change.
     pub revision: Revision,
-    /// The new state; none for a delete.
+    /// The key's entry after the event, or `None` if the event deleted the key.
     pub current: Option<Entry>,
     /// The previous state. `None` for a create, or if compaction has removed it.
     pub previous: Option<Entry>,
 }
 
-/// Changes in order. Whole revisions only; an empty batch reports progress.
+/// A batch of watch events, in order. It contains only whole revisions. An empty batch reports the watch's progress.
 #[derive(Clone, Debug, Default)]
 pub struct WatchBatch {
     pub events: Vec<StoreEvent>,
-    /// Every change in the range up to this revision has been delivered.
+    /// The revision up to which every change in the watched range has been delivered.
     pub revision: Revision,
 }
 
 /// A running watch.
 #[async_trait]
 pub trait StoreWatch: Send {
-    /// The next batch; waits for one.
+    /// Waits for the watch's next batch of events, and returns it.
     async fn next(&mut self) -> Result<WatchBatch, StoreError>;
 }
 
@@ -169,7 +169,7 @@ pub enum StoreError {
 /// The datastore.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Newest state of one key, linearizable.
+    /// Reads one key linearizably. Returns its entry if it exists, and the store's revision.
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError>;
 
     /// Returns the entries of a range in key order. A `revision` of 0 is a linearizable read of the latest state, and a `limit` of 0 means
@@ -181,7 +181,7 @@ pub trait Store: Send + Sync + 'static {
         revision: Revision,
     ) -> Result<RangeResult, StoreError>;
 
-    /// All keys of a range, in order.
+    /// Returns all keys in `range` at `revision`, in order.
     async fn keys(&self, range: KeyRange, revision: Revision) -> Result<Vec<Bytes>, StoreError> {
         let entries = self.range(range, 0, revision).await?.entries;
         Ok(entries.into_iter().map(|entry| entry.key).collect())
@@ -196,7 +196,8 @@ pub trait Store: Send + Sync + 'static {
         from: Revision,
     ) -> Result<Box<dyn StoreWatch>, StoreError>;
 
-    /// Like [`Store::watch`], for a reader that holds the Secrets already. Events lack the previous states that would have to be decrypted.
+    /// Watches like [`Store::watch`], but events may omit the previous value if it would have to be decrypted. It is meant for the watch
+    /// cache, which already holds the previous values of Secrets.
     async fn watch_for_cache(
         &self,
         range: KeyRange,
@@ -205,7 +206,8 @@ pub trait Store: Send + Sync + 'static {
         self.watch(range, from).await
     }
 
-    /// A revision that includes every write acknowledged before this call, anywhere (ReadIndex), already applied here.
+    /// Returns a revision that includes every write that any member acknowledged before this call (Raft's ReadIndex). The local member has
+    /// already applied that revision.
     async fn read_index(&self) -> Result<Revision, StoreError>;
 
     /// Returns a receiver that follows this member's applied revision.
@@ -217,8 +219,8 @@ pub trait Store: Send + Sync + 'static {
     /// Grants a lease of `ttl_seconds` that is never renewed. Its keys are deleted when it expires.
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError>;
 
-    /// Called before anything is encrypted under the root keys that are currently in the file. A store whose backups include the root keys
-    /// saves them here.
+    /// Saves the root encryption keys that are currently in the key file, if this store's backups include the root keys. It is called
+    /// before anything is encrypted with those keys. The default implementation does nothing.
     async fn keep_root_keys(&self) -> Result<(), StoreError> {
         Ok(())
     }

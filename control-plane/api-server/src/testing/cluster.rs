@@ -185,7 +185,7 @@ impl Cluster {
         found.unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"))
     }
 
-    /// Creates an object over HTTP, as somebody without credentials. Returns the response's head.
+    /// Creates an object over HTTP without credentials. Returns the status line and the headers of the response.
     pub(crate) async fn post_anonymously(&self, path: &str, object: &Value) -> String {
         let address = self.server.address().expect("it listens");
         let mut stream = TcpStream::connect(address).await.expect("connected");

@@ -168,7 +168,7 @@ async fn watches_of_every_version_see_the_deletion_of_a_deleted_crds_objects() {
 }
 
 #[tokio::test]
-async fn a_request_that_needs_a_broken_webhook_gets_the_cause() {
+async fn request_that_needs_a_failing_conversion_webhook_fails_with_the_webhooks_error() {
     let fails = Arc::new(AtomicBool::new(true));
     let (server, webhook) = (start().await, converter(fails.clone()).await);
     define(&server, &crates(&webhook)).await;

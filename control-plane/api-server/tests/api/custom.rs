@@ -1,4 +1,4 @@
-//! Custom resources: served as soon as they are defined, on every server, and gone with their CRD.
+//! Tests that custom resources are served by every API server as soon as their CRD is created, and disappear when it is deleted.
 
 use std::time::{Duration, Instant};
 
@@ -174,7 +174,7 @@ async fn an_object_is_pruned_defaulted_and_validated_by_its_crd() {
 }
 
 #[tokio::test]
-async fn another_version_serves_only_the_fields_of_its_schema() {
+async fn each_crd_version_serves_only_the_fields_of_its_own_schema() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let spec = json!({"extra": "x", "size": 1});
@@ -283,7 +283,7 @@ async fn keep(store: &MemoryStore, crd: &Value) {
 }
 
 #[tokio::test]
-async fn crds_stored_by_older_servers_are_served_and_malformed_ones_do_no_harm() {
+async fn crd_stored_by_an_older_server_is_served_even_if_another_stored_crd_is_malformed() {
     let store = MemoryStore::default();
     let mut kept = gadgets();
     kept["metadata"]["uid"] = "5d0d3b2e-0000-4000-8000-000000000000".into();
@@ -317,7 +317,7 @@ async fn conflicting_crd_names_are_accepted_only_after_the_first_crd_is_deleted(
 }
 
 #[tokio::test]
-async fn a_crd_of_a_built_in_kind_does_not_touch_its_objects() {
+async fn deleting_a_crd_that_duplicates_a_built_in_kind_leaves_the_objects_of_that_kind() {
     let server = start().await;
     let before = define(&server, &gadgets()).await;
     let mut rival = gadgets();
@@ -338,7 +338,7 @@ async fn a_crd_of_a_built_in_kind_does_not_touch_its_objects() {
 }
 
 #[tokio::test]
-async fn the_first_of_two_conflicting_crds_gets_the_names_on_every_server() {
+async fn earlier_of_two_crds_with_conflicting_names_is_established_on_every_api_server() {
     let store = MemoryStore::default();
     let mut first = gadgets();
     first["metadata"]["name"] = "widgets.example.com".into();
@@ -364,7 +364,7 @@ async fn the_first_of_two_conflicting_crds_gets_the_names_on_every_server() {
 }
 
 #[tokio::test]
-async fn status_may_have_a_default_and_a_wrong_kind_is_a_validation_error() {
+async fn custom_resource_gets_its_default_status_and_is_rejected_with_422_for_a_wrong_kind() {
     let server = start().await;
     let mut crd = gadgets();
     let schema = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/status");
@@ -428,7 +428,7 @@ async fn a_changed_crd_takes_effect_at_once_on_another_server_for_all_requests()
 }
 
 #[tokio::test]
-async fn an_applied_null_is_rejected_unless_the_field_has_a_default() {
+async fn server_side_apply_of_null_is_rejected_unless_the_field_has_a_default() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let path = format!("{GADGETS}/a?fieldManager=git");
@@ -496,7 +496,7 @@ async fn a_watch_sees_the_deletion_of_a_deleted_crds_objects_before_it_ends() {
 }
 
 #[tokio::test]
-async fn crd_updates_do_not_delay_a_deletion_that_a_failed_server_started() {
+async fn updates_of_custom_resources_do_not_delay_a_crd_deletion_left_by_a_failed_server() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let created = server.post(GADGETS, &gadget("a", json!({}))).await;

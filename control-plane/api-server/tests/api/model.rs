@@ -17,7 +17,7 @@ const NAMESPACES: [&str; 6] = ["a", "a-b", "a0", "aa", "ab", "b"];
 const NAMES: [&str; 5] = ["a", "a-b", "a.b", "a0", "b"];
 /// Values of the label `x`; the empty one stands for none.
 const LABELS: [&str; 4] = ["", "1", "2", "30"];
-/// Watches that are open at the same time.
+/// The maximum number of watches that the test keeps open at the same time.
 const WATCHES_LIMIT: usize = 8;
 /// The timeout for one watch event.
 const EVENT_LIMIT: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ pub type Step = [u8; 6];
 /// The kind under test.
 pub struct Subject {
     pub plural: &'static str,
-    /// An immutable field of the kind that field selectors support.
+    /// The path of a field of this kind that is immutable and can be used in field selectors.
     pub field: &'static str,
     pub values: [&'static str; 2],
     /// Builds an object without metadata in which `field` has the given value.
@@ -146,7 +146,7 @@ fn encoded(text: &str) -> String {
     text.bytes().map(byte).collect()
 }
 
-/// The response formats in which objects are requested, each as a pair for lists and for watches.
+/// The response formats in which objects are requested. Each is a pair of `Accept` headers: one for lists and one for watches.
 const FORMS: [(&str, &str); 3] = [
     ("application/json", "application/json"),
     (
@@ -177,7 +177,7 @@ struct Watch {
 pub struct Model {
     client: Client,
     subject: Subject,
-    /// The state at revisions that were seen, the newest last.
+    /// The model's state at each revision that the test has observed, ordered from oldest to newest.
     states: Vec<(u64, State)>,
     watches: Vec<Watch>,
     number: u64,
@@ -336,7 +336,8 @@ impl Model {
         self.enter(state).await;
     }
 
-    /// Lists in pages with writes in between, and asserts that all pages show the state of the first.
+    /// Lists objects page by page, with writes between the pages. Asserts that all pages show the state as it was when the first page was
+    /// read.
     async fn compare_list(&mut self, step: Step) {
         let part = Part::new(&self.subject, step);
         let limit = usize::from(step[5] % 4);
@@ -460,7 +461,8 @@ impl Model {
         assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
 
-    /// Returns the key, label and field value of an object that would belong to `part`.
+    /// Returns the namespace and name, the label value and the field value of an example object that the list or watch filter `part` would
+    /// select. Returns `None` if there is no such object.
     fn any_of(&self, part: &Part) -> Option<((String, String), &'static str, &'static str)> {
         let all = NAMESPACES.iter().flat_map(|namespace| {
             NAMES.iter().flat_map(move |name| {

@@ -54,7 +54,7 @@ fn refused(outcome: Outcome, code: u16, part: &str) {
 }
 
 #[tokio::test]
-async fn a_policy_refuses_what_its_expressions_do_not_allow() {
+async fn validating_policy_rejects_objects_that_fail_its_expressions() {
     let cluster = Cluster::start().await;
     let spec = json!({
         "variables": [{"name": "size", "expression": "has(object.data) ? size(object.data) : 0"}],
@@ -97,7 +97,7 @@ async fn a_policy_refuses_what_its_expressions_do_not_allow() {
 }
 
 #[tokio::test]
-async fn expressions_know_the_request_its_namespace_and_the_users_permissions() {
+async fn policy_expressions_can_read_the_request_its_namespace_and_the_users_permissions() {
     let cluster = Cluster::start().await;
     let labels = json!({"team": "red"});
     let namespace = json!({"metadata": {"name": "red", "labels": labels}});
@@ -120,7 +120,7 @@ async fn expressions_know_the_request_its_namespace_and_the_users_permissions() 
 }
 
 #[tokio::test]
-async fn a_binding_gives_its_policy_parameters() {
+async fn policy_is_evaluated_with_the_parameters_that_its_binding_refers_to() {
     let cluster = Cluster::start().await;
     let spec = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
@@ -254,8 +254,8 @@ async fn an_apply_configuration_cannot_replace_an_atomic_list() {
     );
 }
 
-/// Removes from a value everything that differs between runs. Managers are sorted by time and name, so the managers in this test write in
-/// the order of their names.
+/// Replaces with `null` everything in a value that differs between runs: UIDs, resource versions and times. Field managers are sorted by
+/// time and then by name, so the managers in this test write in the order of their names to get a stable order.
 fn repeatable(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(repeatable),
@@ -358,7 +358,7 @@ async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn writes_are_the_same_whether_or_not_a_policy_reads_their_managed_fields() {
+async fn writes_give_the_same_result_whether_or_not_a_policy_reads_their_managed_fields() {
     let cluster = Cluster::start().await;
     let unparsed = life_of_a_pod(&cluster).await;
     let spec = json!({

@@ -136,7 +136,7 @@ async fn partial_object_metadata_is_served_for_objects_and_lists() {
 }
 
 #[tokio::test]
-async fn custom_resources_are_json_and_their_metadata_protobuf() {
+async fn custom_resources_are_served_as_json_and_only_their_metadata_also_as_protobuf() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let red = gadget("a", json!({"color": "red"}));

@@ -75,7 +75,7 @@ async fn only_ten_of_fifty_creates_succeed_under_a_quota_of_ten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quota_holds_across_three_servers() {
+async fn resource_quota_is_not_exceeded_by_concurrent_creates_on_three_api_servers() {
     fifty_at_once(3).await;
 }
 

@@ -1,4 +1,4 @@
-//! Requests that lose a race in the store, which the client must not notice.
+//! Tests that clients notice nothing when their request loses a race against another write in the store.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 /// Tests that a randomly chosen node port that is already allocated is replaced by another. Among 400 random ports of 2,682, about 30
 /// collide.
 #[tokio::test]
-async fn a_random_node_port_that_is_taken_is_replaced() {
+async fn services_that_are_created_concurrently_get_distinct_node_ports_and_cluster_ips() {
     let server = &start().await;
     let create = |index| async move {
         let ports = [80, 81, 82].map(|port| json!({"name": format!("p{port}"), "port": port}));

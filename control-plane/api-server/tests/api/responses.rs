@@ -21,7 +21,8 @@ async fn content(server: &Server, path: &str, headers: &str) -> (String, Vec<u8>
     (head.to_lowercase(), content)
 }
 
-/// The items or rows of a list.
+/// Parses a list or Table response, and returns the document without its items or rows, and those items or rows. The last cell of each row
+/// is removed, because it is an age that changes between responses.
 fn items(head: &str, content: &[u8]) -> (Value, Vec<Value>) {
     let text = std::str::from_utf8(content).expect("UTF-8");
     let mut list: Value = if head.contains("application/yaml") {
@@ -145,7 +146,7 @@ async fn create_only_kinds_cannot_be_served_as_a_table() {
 }
 
 #[tokio::test]
-async fn only_list_items_of_custom_resources_have_kind_and_api_version() {
+async fn list_items_have_kind_and_api_version_only_for_custom_resources() {
     use super::custom::{GADGETS, define, gadget, gadgets};
 
     let server = start().await;
@@ -174,7 +175,7 @@ async fn only_list_items_of_custom_resources_have_kind_and_api_version() {
 }
 
 #[tokio::test]
-async fn json_is_indented_for_people_and_one_line_for_programs() {
+async fn json_is_indented_for_curl_wget_browsers_and_pretty_true_and_compact_otherwise() {
     let server = start().await;
     for path in [
         "/api/v1/namespaces/default",
@@ -208,7 +209,8 @@ async fn json_is_indented_for_people_and_one_line_for_programs() {
     }
 }
 
-/// Returns the names in the Table of three StorageClasses, of which `b` and then `a` were created as the default.
+/// Creates three StorageClasses on a server of this Kubernetes `version`, and returns the name cells of their Table. The classes `b` and
+/// `a` are both marked as the default, and are created in that order.
 async fn storage_class_names(version: KubernetesVersion) -> Vec<Value> {
     const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
     features::set(Features::of(version));

@@ -15,8 +15,8 @@ fn root(kind: &Kind, version: &str) -> String {
     }
 }
 
-/// Returns wrongly scoped paths of a kind. They must not become usable through a permission in the namespace `mm`, or for an object named
-/// `mm`.
+/// Returns request paths that use the wrong scope for the kind: without a namespace for a namespaced kind, and with one for a
+/// cluster-scoped kind. A permission in the namespace `mm`, or for an object named `mm`, must not make these paths usable.
 fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
     let plural = &kind.plural;
     let object = if kind.namespaced {

@@ -1,4 +1,4 @@
-//! Random writes, lists and watches against an API server over a store in memory.
+//! Tests with random writes, lists and watches against an API server that uses an in-memory store.
 
 #[path = "model.rs"]
 mod model;
@@ -31,7 +31,7 @@ proptest! {
     })]
 
     #[test]
-    fn lists_and_watches_of_secrets_match_the_model(steps in prop::collection::vec(any::<Step>(), 1..60)) {
+    fn lists_and_watches_of_secrets_agree_with_a_reference_model_after_random_steps(steps in prop::collection::vec(any::<Step>(), 1..60)) {
         let subject = Subject {
             plural: "secrets",
             field: "type",

@@ -61,7 +61,7 @@ pub async fn start() -> Server {
     start_over(MemoryStore::default(), |_| Vec::new()).await
 }
 
-/// Makes admission plugins over a server's caches.
+/// A function that creates admission plugins, given a reader of the server's caches.
 type Plugins = fn(Arc<dyn ObjectReader>) -> Vec<Arc<dyn Admission>>;
 
 /// Starts a server over `store`, which several servers may share.

@@ -7,7 +7,7 @@ use super::server::{start, start_over};
 use super::{MAPS, map};
 
 #[tokio::test]
-async fn a_running_request_sees_what_is_written_after_the_shutdown_began() {
+async fn a_request_in_flight_during_shutdown_still_sees_new_writes() {
     let stopping = start().await;
     let other = start_over(stopping.store.clone(), |_| Vec::new()).await;
     let body = map("late", "2").to_string();

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::policies::{constraints, enforce};
 use crate::cluster::Cluster;
 
-/// Creates an object and writes its status. Returns the stored object without what differs between two such objects.
+/// Creates an object and writes its status. Returns the stored object without the metadata that is unique to each object, such as its name,
+/// UID and timestamps, so that two results can be compared.
 async fn with_status<K: Kind>(
     cluster: &Cluster,
     name: &str,
@@ -53,7 +54,8 @@ async fn with_status<K: Kind>(
     stored
 }
 
-/// Sets the `count` in the status of three objects: with the spec, without it, and without it under a policy that reads it.
+/// Sets the status field `count` on three objects, and asserts that they are all stored alike. The first update includes the spec, the
+/// second leaves it out, and the third leaves it out while an admission policy reads it.
 async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
     let status = json!({count: 2});
     let whole = with_status::<K>(cluster, "whole", &spec, &status).await;
@@ -75,7 +77,7 @@ async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
 }
 
 #[tokio::test]
-async fn a_status_without_spec_is_stored_and_admitted_like_the_whole_object() {
+async fn status_update_without_spec_is_stored_and_admitted_like_one_with_the_whole_object() {
     let cluster = Cluster::start().await;
     let labels = json!({"a": "b"});
     let selector = json!({"matchLabels": labels});

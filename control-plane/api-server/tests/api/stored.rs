@@ -38,7 +38,7 @@ async fn a_binding_and_an_eviction_keep_managed_fields() {
 }
 
 #[tokio::test]
-async fn informers_drop_managed_fields_and_updates_from_them_keep_the_stored_ones() {
+async fn updating_an_informers_copy_without_managed_fields_keeps_the_stored_managed_fields() {
     let server = start().await;
     for name in ["wanted", "other"] {
         server

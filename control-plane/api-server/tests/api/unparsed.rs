@@ -1,4 +1,5 @@
-//! Tests that random writes of a custom resource have the same results whether parts of it stay text or all of it is parsed.
+//! Tests that random writes of a custom resource have the same results whether the server parses the whole object or leaves parts of it as
+//! unparsed JSON text.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use super::custom::{CRDS, GADGETS, gadget, gadgets};
 use super::policies::{constraints, enforce};
 use crate::cluster::{APPLY, Cluster, JSON, MERGE};
 
-/// A write's manager, its verb, media type and subresource, and its change as a merge patch.
+/// A write for the test to send: its field manager, a tuple of its verb, media type and subresource, and its change as a merge patch.
 type Write = (&'static str, (Verb, &'static str, &'static str), Value);
 
 fn writes() -> impl Strategy<Value = Vec<Write>> {
@@ -84,7 +85,8 @@ async fn define(cluster: &Cluster) {
     }
 }
 
-/// Returns an object's JSON without what depends on the time or on chance. That includes the order of its managers.
+/// Returns an object's JSON in a form that is the same in every run: its UID, resourceVersion and timestamps are blanked, and its
+/// `managedFields` entries are sorted.
 fn repeatable(mut object: Value) -> String {
     for field in ["uid", "resourceVersion", "creationTimestamp"] {
         object.set(&["metadata", field], "");
@@ -98,7 +100,7 @@ fn repeatable(mut object: Value) -> String {
     object.to_string()
 }
 
-/// Creates an object, changes it and deletes it. Returns the responses.
+/// Creates an object, applies `writes` to it in order, and deletes it. Returns the responses to the creation and to each write, as text.
 async fn life(cluster: &Cluster, writes: &[Write]) -> Vec<String> {
     let spec = json!({"color": "blue", "source": {"paths": ["a"]}, "ruled": {"list": [1, 2]}, "free": {"e": [{}]}});
     let new = gadget("g", spec);

@@ -1,5 +1,6 @@
-//! Tests one custom resource in three versions that rename its fields, against a plain model without versions. Values, conflicts and
-//! pruning do not depend on the version in which a manager writes, and a no-op write still moves the object to the storage version.
+//! Tests a custom resource whose three versions use different names for its fields, by comparing it with a simple model that has no
+//! versions. Values, conflicts and pruning must not depend on the version in which a field manager writes. A no-op write must still migrate
+//! the object to the storage version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use serde_json::{Map, Value, json};
 use super::custom::{CRDS, define};
 use super::server::{Server, start, start_over};
 
-/// The names of the fields in each version. `v3` swaps two names of `v1`.
+/// The names that the test resource's four fields have in each of its three API versions. `v3` swaps two names of `v1`.
 const NAMES: [[&str; 4]; 3] = [
     ["host", "size", "port", "anchor"],
     ["server", "amount", "port", "anchor"],
@@ -209,7 +210,7 @@ async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng)
 }
 
 #[tokio::test]
-async fn writes_mean_the_same_in_every_version_and_use_the_storage_version() {
+async fn crd_writes_have_the_same_effect_in_every_version_and_are_stored_in_the_storage_version() {
     let (server, webhook) = (start().await, converter().await);
     let other = start_over(server.store.clone(), |_| Vec::new()).await;
     define_links(&server, &webhook).await;
@@ -245,7 +246,7 @@ async fn writes_mean_the_same_in_every_version_and_use_the_storage_version() {
 }
 
 #[tokio::test]
-async fn objects_are_converted_even_if_stored_versions_was_trimmed_too_early() {
+async fn object_is_converted_even_if_its_version_is_missing_from_the_crd_stored_versions() {
     let (server, webhook) = (start().await, converter().await);
     define_links(&server, &webhook).await;
     let fields = Fields::from([(0, 7)]);
@@ -259,7 +260,7 @@ async fn objects_are_converted_even_if_stored_versions_was_trimmed_too_early() {
 }
 
 #[tokio::test]
-async fn an_update_in_the_storage_version_needs_no_webhook() {
+async fn update_in_the_storage_version_succeeds_while_the_conversion_webhook_is_broken() {
     let (server, webhook) = (start().await, converter().await);
     define_links(&server, &webhook).await;
     let config = link(1, "a", &Fields::from([(0, 7)]));

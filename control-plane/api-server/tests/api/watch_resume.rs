@@ -1,4 +1,4 @@
-//! A watch resumes from any revision that the store has, whatever the cache has dropped.
+//! Tests that a watch can resume from any revision that the store still has, even if the watch cache has dropped it.
 
 use api_server::Store;
 use serde_json::{Value, json};
@@ -8,7 +8,8 @@ use crate::server::{Server, start};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// The events of a watch, during which `meanwhile` runs.
+/// Watches from the resourceVersion `from`, and runs `meanwhile` while the watch is open. Returns each event as its type and its object's
+/// name or error code.
 async fn watched(server: &Server, from: &str, meanwhile: impl Future<Output = ()>) -> Vec<String> {
     let query = format!("watch=1&labelSelector=app%3Dweb&timeoutSeconds=2&resourceVersion={from}");
     let (_, mut stream) = server

@@ -45,7 +45,7 @@ async fn a_webhook_sees_the_version_that_it_asked_for() {
 }
 
 #[tokio::test]
-async fn a_webhook_sees_a_subresource_as_the_kind_of_its_body() {
+async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| allowed()).await,

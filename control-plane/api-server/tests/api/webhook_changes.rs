@@ -121,7 +121,7 @@ async fn an_object_renamed_by_a_webhook_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_webhook_cannot_change_the_requester_of_a_certificate() {
+async fn a_webhook_cannot_change_the_username_in_a_certificate_signing_request() {
     let cluster = Cluster::start().await;
     let masters = json!([{"op": "add", "path": "/spec/username", "value": "root"}]);
     let server = HookServer::start(move |_| patched(&masters)).await;

@@ -124,7 +124,7 @@ impl AuthenticationConfiguration {
         })
     }
 
-    /// Whether a request without credentials goes on to authorization (docs/adr/0082).
+    /// Returns whether a request without credentials is accepted as anonymous, and so goes on to authorization (docs/adr/0082).
     pub(super) fn allows_anonymous(&self, info: &RequestInfo) -> bool {
         let reads = |path: &str| info.is_read_only() && info.path == path;
         match &self.anonymous {

@@ -87,7 +87,8 @@ fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     Ok(Some(wanted))
 }
 
-/// Namespace and name of the service account that a user name stands for.
+/// Returns the namespace and name of the service account in a user name of the form `system:serviceaccount:NAMESPACE:NAME`, or `None` for
+/// any other user name.
 fn service_account(user: &str) -> Option<(&str, &str)> {
     let account = user.strip_prefix("system:serviceaccount:")?;
     account.split_once(':').filter(|(namespace, name)| {
@@ -95,11 +96,11 @@ fn service_account(user: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// The verb and API group with which the permission to impersonate a name is checked.
+/// The verb and API group that are used to check the permission to impersonate a user, group or service account.
 #[derive(Clone, Copy)]
 struct Names<'a> {
     verb: &'a str,
-    /// The API group of users, groups and service accounts.
+    /// The API group under which impersonating users, groups and service accounts is authorized.
     group: &'a str,
 }
 

@@ -48,7 +48,7 @@ impl TokenWebhook {
         }
     }
 
-    /// The token's user, and its audiences if the webhook names any.
+    /// Asks the webhook to authenticate `token`. Returns the token's user, and the token's audiences if the webhook names any.
     pub(super) async fn authenticate(
         &self,
         token: &str,

@@ -43,7 +43,7 @@ const RESOURCE_SLICE: Relation = Relation::OnNode("resource.k8s.io", "resourcesl
 const CERTIFICATE_REQUEST: Relation =
     Relation::OnNode("certificates.k8s.io", "podcertificaterequests");
 
-/// The node's name if the user is a node.
+/// Returns the node's name if the user is a node, and `None` otherwise.
 pub fn node_name(user: &UserInfo) -> Option<&str> {
     user.name
         .strip_prefix(USER_PREFIX)
@@ -52,7 +52,7 @@ pub fn node_name(user: &UserInfo) -> Option<&str> {
 
 pub(super) struct NodeAuthorizer {
     reader: Arc<dyn ObjectReader>,
-    /// The rules of `system:node`.
+    /// The RBAC rules of the ClusterRole `system:node`.
     rules: Vec<PolicyRule>,
 }
 
@@ -269,7 +269,7 @@ impl NodeAuthorizer {
         })
     }
 
-    /// Returns whether a PersistentVolume of one of the node's pods refers to this Secret.
+    /// Returns whether a PersistentVolume that one of the pods on `node` uses refers to the Secret `namespace/name`.
     fn some_volume(&self, node: &str, namespace: &str, name: &str) -> bool {
         let volumes = self.reader.list_naming("", "persistentvolumes", None, name);
         volumes

@@ -15,7 +15,8 @@ use super::policy::rules_in;
 
 pub use controller::aggregate_cluster_roles;
 
-/// The rules that `role` should have, given all ClusterRoles; none if it is not aggregated or has them already.
+/// Returns the rules that the ClusterRole `role` should have, aggregated from the ClusterRoles in `all`. Returns `None` if the role has no
+/// aggregation rule, or already has these rules.
 pub fn aggregated_rules(role: &Value, all: &[Arc<Value>]) -> Option<Vec<PolicyRule>> {
     let selectors = role["aggregationRule"]["clusterRoleSelectors"]
         .as_array()

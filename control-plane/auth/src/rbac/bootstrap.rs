@@ -25,7 +25,7 @@ pub struct BootstrapObject {
     pub object: Value,
 }
 
-/// Returns the lines of the policy that hold under `features`, without their gates.
+/// Returns the lines of the bootstrap RBAC policy that apply under `features`, with the feature gate condition removed from each line.
 fn policy_lines(features: Features) -> impl Iterator<Item = &'static str> {
     let mut is_object_on = true;
     let lines = POLICY.lines().filter(|line| !line.starts_with('#'));
@@ -41,7 +41,8 @@ fn policy_lines(features: Features) -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// Returns the default RBAC objects of this process's features, with roles before the bindings that refer to them.
+/// Returns the default RBAC objects for the Kubernetes version and feature gates of this process. Roles come before the bindings that refer
+/// to them.
 pub fn bootstrap_objects() -> Vec<BootstrapObject> {
     let mut objects: Vec<BootstrapObject> = Vec::new();
     for line in policy_lines(features::current()) {

@@ -105,7 +105,8 @@ impl Rbac {
         }
     }
 
-    /// All rules that apply to a user in a namespace (empty: cluster-wide ones only), and what could not be resolved.
+    /// Returns all rules that apply to a user in `namespace`, and an error message for each bound role that does not exist. If `namespace`
+    /// is empty, it returns only the cluster-wide rules.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<PolicyRule>, Vec<String>) {
         let grants = self.current().index.grants(user, namespace);
         let (mut rules, mut errors) = (Vec::new(), BTreeSet::new());
@@ -121,7 +122,7 @@ impl Rbac {
         (rules, Vec::from_iter(errors))
     }
 
-    /// The rules of the role that a binding in `namespace` names; none if there is no such role.
+    /// Returns the rules of the role that a binding in `namespace` refers to, or `None` if there is no such role.
     pub fn rules_of(&self, role: &RoleRef, namespace: &str) -> Option<Arc<[PolicyRule]>> {
         self.current().index.rules_of(role, namespace)
     }

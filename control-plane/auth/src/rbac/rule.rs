@@ -1,4 +1,4 @@
-//! One rule of a role: what it allows, and whether rules cover other rules.
+//! Evaluates the rules of RBAC roles: whether a rule allows a request, and whether one set of rules covers another.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/auth/rbac/validation`.
 
@@ -9,11 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::authz::AccessQuery;
 
-/// The maximum total size of all combinations of a role's verbs, groups, resources and names. It allows about 100,000 combinations.
+/// The maximum total size in bytes of a role's rules when they are expanded into all combinations of verb, group, resource and name. It
+/// allows about 100,000 combinations.
 const ATOM_BYTES_LIMIT: usize = 24 << 20;
-/// The memory overhead of one combination of verb, group, resource and name, in addition to its strings.
+/// The memory overhead in bytes of one atomic permission (a single combination of verb, group, resource and name), in addition to its
+/// strings.
 const BYTES_PER_ATOM: usize = 200;
-/// The maximum work of a coverage check: the number of combinations times the number of strings in the rules that they are compared with.
+/// The maximum work for checking that one set of rules covers another. The work is the number of combinations of verb, group, resource and
+/// name that are checked, multiplied by the number of strings in the rules that they are compared with.
 const COMPARISONS_LIMIT: usize = 500_000_000;
 const TOO_MANY: &str = "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
 
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_and_subresource_are_matched_as_one_text() {
+    fn resource_and_subresource_are_joined_with_a_slash_before_they_are_matched() {
         // The rule's resource, the request's resource and subresource, and whether they match.
         let table = [
             ("pods/status", "pods", "status", true),
@@ -375,7 +378,7 @@ mod tests {
 
     /// Coverage must imply authorization. Otherwise a user could grant more permissions than the user holds.
     #[test]
-    fn a_rule_allows_every_request_that_a_covered_rule_allows() {
+    fn if_one_rule_covers_another_it_allows_every_request_that_the_other_allows() {
         let resources = [
             "*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t",
         ];

@@ -1,6 +1,7 @@
 //! Issuers, audiences and keys of service-account tokens.
 //!
-//! The cluster's own issuer and keys stay valid whatever the flags add: pods hold tokens of them for up to a year.
+//! The cluster's own issuer and keys stay valid even if flags add others, because pods hold the tokens that were issued with them for up to
+//! a year.
 //!
 //! Upstream: `pkg/serviceaccount/openidmetadata.go`.
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 use pki::TokenKeys;
 use serde_json::{Value, json};
 
-/// The service account flags. The default has none of them set.
+/// The values of the API server's service account flags. In the default value, none of the flags is set.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceAccountOptions {
     /// The accepted issuers. The first is used for new tokens.

@@ -77,7 +77,7 @@ pub(super) struct UsageTracker {
 }
 
 impl ServiceAccountTokens {
-    /// Starts recording, through `client`, on each Secret that its legacy token was used.
+    /// Starts tracking the use of legacy tokens. When such a token is used, this is recorded on its Secret through `client`.
     pub fn track_legacy_tokens(&self, client: Client) {
         // Only the start sets it, once.
         let _ = self.0.usage.client.set(client);

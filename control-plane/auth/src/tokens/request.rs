@@ -1,4 +1,4 @@
-//! `serviceaccounts/NAME/token`: a TokenRequest answered with a token.
+//! Handles the `serviceaccounts/NAME/token` subresource, which answers a TokenRequest with a service account token.
 //!
 //! Upstream: `pkg/registry/core/serviceaccount/storage/token.go`.
 

@@ -182,7 +182,8 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// Instantiates a signature's type by replacing its type parameters with `letters`.
+    /// Instantiates `kind`, a type from a function signature. Each type parameter in it is replaced with the type at that parameter's index
+    /// in `letters`.
     pub(super) fn instance(&mut self, kind: &Type<'s>, letters: &[Type<'s>]) -> Type<'s> {
         match kind {
             Type::Parameter(letter) => letters[*letter as usize].clone(),

@@ -11,7 +11,8 @@ pub(super) struct Call<'a, 'c, 's> {
     pub(super) overload: &'static Overload,
     pub(super) target: Option<&'a NodeEstimate>,
     pub(super) arguments: &'a [NodeEstimate],
-    /// The checked types of the target and the arguments. For `dyn`, an overload's own types are narrower.
+    /// The types that the type checker inferred for the call's target and arguments. Where one of them is `dyn`, the overload's declared
+    /// type is more specific.
     pub(super) types: &'a [&'c Type<'s>],
     pub(super) estimator: &'a Estimator<'c, 's>,
 }
@@ -206,7 +207,8 @@ impl Call<'_, '_, '_> {
         self.estimator.size_at(&path).unwrap_or(UNKNOWN)
     }
 
-    /// Estimates one pass over a list. A receiver that is not known to be a list is treated as a string.
+    /// Estimates the cost of one pass over the elements of the call's receiver, a list. A receiver that is not known to be a list is
+    /// treated as a string.
     fn elements(&self) -> Range {
         match self.types.first() {
             Some(Type::List(items)) if matches!(**items, Type::String | Type::Bytes) => {

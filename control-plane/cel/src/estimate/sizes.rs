@@ -4,7 +4,7 @@
 use crate::names::unescape;
 use crate::schema::{Schema, Shape, most_elements, property};
 
-/// The path from a variable to a value. Without a path, the value's size is unknown.
+/// The steps that lead from a CEL variable to a value inside it. The size of a value can be estimated only if its path is known.
 pub(super) type Path = Vec<Step>;
 
 #[derive(Clone, Debug)]

@@ -177,7 +177,8 @@ fn hex(out: &mut String, bytes: &[u8], upper: bool) -> std::fmt::Result {
     })
 }
 
-/// Formats a number for upstream's English locale, with thousands separators and with powers of ten written out.
+/// Formats a number as upstream does in the English locale: with thousands separators, and in scientific notation with `×10` and a
+/// superscript exponent.
 fn number_in_english(
     out: &mut String,
     number: f64,

@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Row] = &[
 const MAX_SIZE: usize = 100_000;
 /// The compiled size up to which a pattern counts as small, as most patterns do.
 const SMALL_SIZE: usize = 1_000;
-/// The steps charged for compiling a pattern, per unit of its size.
+/// The number of evaluation steps that are charged for compiling a regular expression, per unit of its compiled size.
 pub(crate) const STEPS_PER_SIZE: usize = 16;
 
 /// The regular expression function for which a compiled pattern is used.
@@ -101,7 +101,7 @@ pub(crate) fn match_pattern<'v>(
     }
 }
 
-/// Compiles and applies a pattern that the expression computes at run time.
+/// Compiles and applies a regular expression that is not a constant, but is computed while the CEL expression runs.
 fn computed<'v>(
     pattern: Pattern,
     tracker: &mut CostTracker,

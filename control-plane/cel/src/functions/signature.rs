@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use crate::types::{LibraryType, Type};
 
-/// One overload of a function. The letters of its signature are type parameters, numbered from zero.
+/// One overload of a CEL function. Single letters in its signature, such as the `A` in `list(A)`, are type parameters, which are numbered
+/// from zero.
 pub(crate) struct Overload {
     /// Whether the overload is a method, whose receiver is its first argument.
     pub(crate) is_member: bool,
@@ -44,7 +45,7 @@ impl Overload {
     }
 }
 
-/// Splits at the commas outside of parentheses.
+/// Splits `text` at the commas that are outside of parentheses, and returns the trimmed parts.
 fn parts(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let (mut depth, mut start) = (0, 0);

@@ -159,7 +159,7 @@ impl Url {
     }
 }
 
-/// Returns whether Go leaves this byte unescaped in a path.
+/// Returns whether Go's `net/url` package leaves this byte unescaped in the path of a URL.
 fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte)
 }
@@ -200,7 +200,7 @@ fn read_host(host: &str) -> Result<String, String> {
     unescape(host, false)
 }
 
-/// Decodes `%20`, and in queries `+`.
+/// Decodes percent escapes such as `%20`. If `query` is set, it also decodes `+` as a space.
 fn unescape(text: &str, query: bool) -> Result<String, String> {
     let bytes = text.as_bytes();
     let mut plain = Vec::with_capacity(bytes.len());

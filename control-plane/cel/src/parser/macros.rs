@@ -4,7 +4,8 @@ use super::{Parser, call};
 use crate::ast::{Bind, BindKind, Expression, Fold, FoldKind, Kind};
 
 impl Parser<'_, '_> {
-    /// Returns the node for a call, which is a macro if its name and number of arguments match one.
+    /// Returns the syntax node for a call of `function`. If the name and the number of arguments match a CEL macro, it returns the macro's
+    /// expansion instead.
     pub(super) fn expand(
         &mut self,
         function: &str,

@@ -1,4 +1,5 @@
-//! Evaluates the macros that iterate over lists and maps. Their costs are those of upstream's expansions.
+//! Evaluates the CEL macros that iterate over lists and maps. Each macro costs the same as the comprehension into which upstream expands
+//! it.
 
 use super::run::{Interpreter, condition};
 use super::{FoldNode, Node};
@@ -155,7 +156,7 @@ impl<'v> Interpreter<'_, 'v> {
         Ok(None)
     }
 
-    /// The keys that a list is sorted by: the body's value for each item.
+    /// Evaluates `body` for each item of `list`, and returns the results as the list of keys to sort by.
     pub(super) fn sort_keys(&mut self, list: &Value<'v>, body: &'v Node) -> EvalResult<'v> {
         let Value::List(list) = list else {
             return Err(Error::no_such_overload());

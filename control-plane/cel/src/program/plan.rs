@@ -13,10 +13,12 @@ use crate::value::{Key, OwnedMap, Value};
 
 /// The step limit for compiling all patterns of one expression, where a limit applies. It corresponds to about 60,000 states.
 const PATTERN_STEPS_LIMIT: usize = 1_000_000;
-/// The number of a pattern's states that count as one step per matched byte. A match may keep many states active for each byte.
+/// The number of states of a regular expression that cost one evaluation step for each byte of input. The cost grows with the states
+/// because a match may keep many of them active for each byte.
 const STATES_PER_STEP: usize = 16;
 
-/// Whether the constant patterns of an expression share a limit, and their matches are charged by size.
+/// Whether an expression's constant regular expressions are limited. If they are, the cost of compiling them has a shared limit, and each
+/// match is charged by the size of its regular expression.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Patterns {
     Unlimited,

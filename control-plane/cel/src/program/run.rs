@@ -13,7 +13,8 @@ use crate::error::{Error, ErrorKind};
 use crate::functions::{function, index, match_pattern, optional_index};
 use crate::value::{Key, Message, OwnedMap, Value, depth_around, no_such_key};
 
-/// The maximum stack size of an evaluation, including the variables of policies: half of a thread's stack.
+/// The maximum stack size of an evaluation in bytes, including the evaluation of the policy variables that it uses. It is half of a
+/// thread's stack.
 const MAX_STACK: usize = 1 << 20;
 /// The maximum nesting depth of values, because comparing and dropping them uses stack too.
 const MAX_DEPTH: u32 = 300;

@@ -16,17 +16,19 @@ const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
 const AFTER_SURROGATES: u32 = 0xE000;
 /// The number of non-ASCII ranges that a class must have for shrinking the alphabet to be worthwhile.
 const MANY_RANGES: usize = 8;
-/// The maximum number of distinct non-ASCII classes and characters. The work grows with their number times their ranges.
+/// The maximum number of distinct non-ASCII characters and character classes in an expression for which a reduced alphabet is built. The
+/// work of building it grows with their number times the number of their ranges.
 const MAX_SETS: usize = 512;
 
-/// Characters beyond ASCII, as half-open ranges.
+/// A set of non-ASCII characters, as half-open ranges of code points.
 type Set = Vec<(u32, u32)>;
 
 /// The reduced alphabet of one regular expression. It maps each non-ASCII character to a stand-in that represents all characters that the
 /// expression treats alike.
 #[derive(Debug)]
 pub(super) struct Alphabet {
-    /// The runs of consecutive characters that share a stand-in, each as its first code point and that stand-in, in ascending order.
+    /// The ranges of consecutive characters that are all replaced by the same representative character, in ascending order. Each entry
+    /// holds the range's first code point and its representative.
     runs: Box<[(u32, char)]>,
 }
 
@@ -73,12 +75,13 @@ impl Alphabet {
         size_of_val(&*self.runs)
     }
 
-    /// Returns the index of the run of characters that contains the non-ASCII code point `code`.
+    /// Returns the index in `runs` of the range of code points that contains the non-ASCII code point `code`.
     fn run(&self, code: u32) -> usize {
         self.runs.partition_point(|(start, _)| *start <= code) - 1
     }
 
-    /// Returns the text with each character replaced by its stand-in.
+    /// Returns `text` with each non-ASCII character replaced by its stand-in: the one character that represents all those that the regular
+    /// expression treats alike.
     pub(super) fn text<'t>(&self, text: &'t str) -> Cow<'t, str> {
         if text.is_ascii() {
             return Cow::Borrowed(text);
@@ -93,7 +96,8 @@ impl Alphabet {
         Cow::Owned(text.chars().map(stand_in).collect())
     }
 
-    /// Rewrites `expression` to match the stand-ins of the characters that it matches.
+    /// Rewrites the regular expression `expression` for the reduced alphabet. Each character in it is replaced by the one character that
+    /// represents its group of equivalent characters.
     pub(super) fn expression(&self, expression: &Hir) -> Hir {
         let all = |parts: &[Hir]| -> Vec<Hir> {
             parts.iter().map(|part| self.expression(part)).collect()

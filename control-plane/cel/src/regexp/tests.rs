@@ -1,4 +1,5 @@
-//! Tests the semantics and the cost limits of regular expressions, and that a reduced alphabet changes no match.
+//! Tests the semantics and the cost limits of regular expressions. Also tests that reducing Unicode to the characters that an expression
+//! can distinguish does not change what it matches.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -6,7 +7,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 #[test]
-fn regular_expressions_match_as_in_go() {
+fn regular_expressions_match_the_same_strings_as_go_regexp() {
     for (pattern, yes, no) in [
         (r"^\d+$", "12", "1٣"),
         (r"^[\w.-]+$", "a-b.c", "ä"),
@@ -37,7 +38,7 @@ fn regular_expressions_match_as_in_go() {
 }
 
 #[test]
-fn syntax_errors_have_gos_messages() {
+fn regexp_syntax_errors_have_the_same_messages_as_the_go_regexp_package() {
     for (pattern, words) in [
         ("(", "missing closing ): `(`"),
         ("a)", "unexpected ): `a)`"),
@@ -59,7 +60,7 @@ fn syntax_errors_have_gos_messages() {
 }
 
 #[test]
-fn classes_of_unicode_may_be_repeated_as_often_as_in_go() {
+fn unicode_character_classes_accept_the_same_repeat_counts_as_in_go() {
     for (pattern, most) in [
         (r"^\pL{1,253}$", 253),
         (r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{0,256}$", 256),

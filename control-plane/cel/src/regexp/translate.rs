@@ -7,19 +7,19 @@ use regex::escape;
 
 /// The maximum count of a repetition, as in Go.
 const MAX_REPEAT: u32 = 1000;
-/// The steps charged for parsing each byte of a pattern. The next constant is the charge for a Unicode class such as `\pL`, which has
-/// hundreds of ranges.
+/// The cost, in steps, that is charged for parsing each byte of a pattern. `STEPS_PER_NAMED_CLASS` is the cost of a Unicode class such as
+/// `\pL`, which has hundreds of ranges.
 const STEPS_PER_BYTE: usize = 16;
 const STEPS_PER_NAMED_CLASS: usize = 20_000;
 /// The steps charged for case-folding a class that may contain all of Unicode. Case-insensitive matching looks up every character of a
 /// class.
 const STEPS_TO_FOLD_ALL: usize = 600_000;
 
-/// Returns the translated expression, and the steps that parsing it takes.
+/// Translates a regular expression from Go's syntax to that of the `regex` crate. Also returns the cost of parsing it, in steps.
 ///
 /// # Errors
 ///
-/// Returns Go's error message for invalid syntax.
+/// Fails for invalid syntax, with the same message as Go's `regexp` package.
 pub(super) fn translate(pattern: &str) -> Result<(String, usize), String> {
     Translator::new(pattern).translate()
 }
@@ -34,7 +34,7 @@ struct Translator<'p> {
     last: Last<'p>,
     /// The named classes that are already known to exist.
     known: HashSet<&'p str>,
-    /// Whether the flag `i` has occurred.
+    /// Whether the case-insensitive flag `i` has occurred in the regular expression so far.
     ignores_case: bool,
     steps: usize,
 }
@@ -102,7 +102,7 @@ impl<'p> Translator<'p> {
         self.last = Last::Something;
     }
 
-    /// Charges the steps for case-folding a class, if case may be ignored.
+    /// Adds `steps` to the cost for case-folding a character class, if the case-insensitive flag has occurred in the regular expression.
     fn may_fold(&mut self, steps: usize) {
         self.steps += usize::from(self.ignores_case) * steps;
     }
@@ -113,7 +113,8 @@ impl<'p> Translator<'p> {
         self.push(&escaped);
     }
 
-    /// Translates a repetition whose operator takes `length` bytes at `here`.
+    /// Translates a repetition operator such as `*` or `{2,3}`. It takes the first `length` bytes of `here`, the rest of the pattern, and
+    /// `operator` is the text to output for it.
     fn repeat(&mut self, here: &'p str, length: usize, operator: &str) -> TranslateResult {
         let lazy = here[length..].starts_with('?');
         let text = &here[..length + usize::from(lazy)];
@@ -307,7 +308,7 @@ impl<'p> Translator<'p> {
         Ok(translated)
     }
 
-    /// Returns whether a class of this name exists, by parsing `used`, an expression that uses it.
+    /// Returns whether a character class called `name` exists. It finds out by parsing `used`, a regular expression that uses the class.
     fn knows(&mut self, name: &'p str, used: &str) -> bool {
         let known = self.known.contains(name) || regex_syntax::parse(used).is_ok();
         if known {

@@ -35,7 +35,7 @@ pub(crate) fn type_name(value: &Value<'_>) -> Text<'static> {
     })
 }
 
-/// Converts a value to a type, given by the name of the function that does so.
+/// Converts a CEL value to the type named `to`, such as `int`, `string` or `google.protobuf.Duration`.
 pub(crate) fn convert<'v>(value: &Value<'v>, to: &'static str) -> Result<Value<'v>, Error> {
     let converted = match to {
         "int" => int(value)?,

@@ -66,7 +66,7 @@ fn typed<'v>(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error>
     })
 }
 
-/// Parses a string whose schema `format` gives it another type.
+/// Parses a JSON string as the CEL type that its schema's `format` implies: a duration, a timestamp or bytes.
 fn formatted<'v>(shape: Shape<'_>, text: &str) -> Result<Value<'v>, Error> {
     let wrong = |what: &str| Err(Error::from(format!("Invalid {what} {text}")));
     match shape {
@@ -178,7 +178,8 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, tracker: 
     }
 }
 
-/// The steps charged for each JSON value that is built, for its memory. This allows half a million values.
+/// The number of evaluation steps that are charged for the memory of each JSON value that is built. The step limit of one evaluation thus
+/// allows half a million values.
 const STEPS_FOR_JSON: usize = 40;
 
 /// Charges the tracker for JSON that is about to be copied.

@@ -124,7 +124,7 @@ pub(super) fn same_keys<'v>(
     Ok(true)
 }
 
-/// `one + other`: appends, or merges where the first list is a set or a map.
+/// Evaluates `one + other`. It appends `other` to `one`, unless the list type of `one` is `set` or `map`, in which case it merges the two.
 pub(crate) fn concatenate<'v>(
     one: &List<'v>,
     other: &List<'v>,

@@ -56,7 +56,7 @@ impl<'v> From<OwnedMap<'v>> for Map<'v> {
     }
 }
 
-/// A key of a map that an expression made. Numbers that are equal are the same key.
+/// A key of a map that a CEL expression has built. Numbers with the same value are the same key, even if their types differ.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     Bool(bool),
@@ -101,7 +101,7 @@ impl fmt::Debug for Map<'_> {
 }
 
 impl<'v> Map<'v> {
-    /// A map in which every lookup succeeds.
+    /// Creates a map with these entries, in which the lookup of a missing key returns `default`.
     pub(crate) fn with_default(entries: OwnedMap<'v>, default: Value<'v>) -> Self {
         let depth = depth_around(entries.values().chain([&default]));
         Map::Owned(Arc::new(Entries {
@@ -155,7 +155,7 @@ impl<'v> Map<'v> {
         }
     }
 
-    /// The value of a field by its name in JSON.
+    /// Returns the value of the field whose name in the JSON is `name`, or `None` if there is no such field.
     pub(crate) fn plain(&self, name: &str) -> Result<Option<Value<'v>>, Error> {
         match self {
             Map::Json(fields, schema) => {

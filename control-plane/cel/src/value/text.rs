@@ -1,4 +1,4 @@
-//! Values as plain text, as `string(x)` and messages have them.
+//! Formats CEL values as plain text, for `string(x)` and for error messages.
 
 use super::{Library, Value, duration_text};
 use crate::error::Error;
@@ -32,7 +32,8 @@ pub(crate) fn no_such_key(key: &Value<'_>) -> Error {
     }
 }
 
-/// A number as Go's `%g` writes it: the fewest digits that identify it, with an exponent from a million on.
+/// Formats a number like Go's `%g`: with the fewest digits that identify it, and with an exponent if its magnitude is at least a million or
+/// below 0.0001.
 pub(crate) fn float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();

@@ -23,8 +23,8 @@ const EXPIRY: Duration = Duration::from_secs(10);
 /// The number of events after which the informer yields to other tasks. It is large, so that an informer does not fall behind the writers
 /// that cause its work.
 const TURN: usize = 4096;
-/// The number of events after which the informer yields during its initial list. It is small, so that handlers are added early, because
-/// each one replays the objects received so far.
+/// The number of events after which the informer yields to other tasks during its initial list. It is small so that event handlers can be
+/// added early, because each new handler is called for all objects received so far.
 const FIRST_TURN: usize = 64;
 
 impl<K: Kind> Informer<K> {

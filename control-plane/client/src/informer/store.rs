@@ -1,4 +1,4 @@
-//! An informer's objects and indexes. It knows no kind, so that it is compiled once.
+//! The objects and indexes of an informer. This code is not generic over the object's kind, so that it is compiled only once.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,8 @@ use super::{BY_OWNER, Informer, ObjectKey, PartialMetadata};
 use crate::client::Kind;
 use crate::label_index::Label;
 
-/// A few facts of an object. They are computed with each change, before any event handler runs. A kind has one such type.
+/// A small summary of an object that an informer keeps. It is computed at each change of the object, before any event handler runs. Each
+/// kind has one summary type.
 pub trait Summary: Send + Sync + 'static {
     type Of: Kind;
 

@@ -43,7 +43,7 @@ fn pod(name: usize, app: usize) -> bytes::Bytes {
 }
 
 #[test]
-fn few_pods_stay_parsed_and_summaries_need_no_parsing() {
+fn informer_keeps_only_a_few_pods_parsed_and_selects_summaries_without_parsing() {
     let pods = informer();
     let names = Summaries::<Name>::new(pods.clone());
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -76,7 +76,7 @@ fn few_pods_stay_parsed_and_summaries_need_no_parsing() {
 }
 
 #[test]
-fn indexes_and_handlers_get_the_old_version_of_a_pod_that_was_not_parsed_any_more() {
+fn indexes_and_handlers_get_the_old_pod_even_after_its_parsed_form_has_left_the_cache() {
     let pods = informer();
     let olds = Arc::new(Mutex::new(Vec::new()));
     let handler = olds.clone();

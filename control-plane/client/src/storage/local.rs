@@ -1,4 +1,5 @@
-//! The built-in local volumes as the API shows them: which node has a volume, and what agents report on their Node.
+//! Reads the built-in local volumes from API objects: the node of a PersistentVolume, and the annotations in which agents report capacity
+//! and volumes on their Node.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
@@ -45,7 +46,7 @@ pub fn kept_until<'a>(node: &'a Node, uid: &str) -> Option<&'a str> {
     found.map(|(_, until)| until).max()
 }
 
-/// The claims whose deleted volumes the node keeps.
+/// Returns the keys of the claims whose volumes were deleted, but whose data the node still retains.
 pub fn kept_claims(node: &Node) -> impl Iterator<Item = ObjectKey> {
     entries(node, KEPT).filter_map(|(claim, _)| {
         let mut parts = claim.split('/');

@@ -1,4 +1,4 @@
-//! The claims that a pod uses.
+//! Finds the PersistentVolumeClaims that a pod uses.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/storage/ephemeral`.
 
@@ -6,10 +6,11 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-/// The index of pods that [`claim_keys`] fills.
+/// The name of the informer index that finds pods by the PersistentVolumeClaims that they use. [`claim_keys`] computes its keys.
 pub const BY_CLAIM: &str = "by claim";
 
-/// The claims that the pod names, and whether each is made for the pod alone (a generic ephemeral volume).
+/// Returns the name of each PersistentVolumeClaim that the pod uses, with a flag that is true if the claim belongs to a generic ephemeral
+/// volume of the pod.
 pub fn claim_names(pod: &Pod) -> impl Iterator<Item = (Cow<'_, str>, bool)> {
     let volumes = pod.spec.iter().filter_map(|s| s.volumes.as_ref()).flatten();
     volumes.filter_map(|volume| {
@@ -22,7 +23,8 @@ pub fn claim_names(pod: &Pod) -> impl Iterator<Item = (Cow<'_, str>, bool)> {
     })
 }
 
-/// Namespace and name of every claim that the pod names, as an informer's index of pods has them.
+/// Returns `NAMESPACE/NAME` for every PersistentVolumeClaim that the pod refers to. These are the keys under which an informer indexes the
+/// pod by claim.
 pub fn claim_keys(pod: &Pod) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let key = |(claim, _)| format!("{namespace}/{claim}");

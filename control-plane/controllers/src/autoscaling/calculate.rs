@@ -1,7 +1,8 @@
-//! Calculates the number of replicas that a metric proposes. Pure. The arithmetic and the messages are those of Kubernetes' autoscaler.
+//! Calculates the number of replicas that a metric proposes. It does no I/O. The arithmetic and the messages are those of Kubernetes'
+//! autoscaler.
 //!
-//! Amounts are in thousandths. Pods without metrics, and unready pods, never reverse a decision: they count as idle when scaling up, and as
-//! busy when scaling down.
+//! Amounts are in thousandths. Pods without metrics, and unready pods, never reverse the direction of scaling: they count as idle when
+//! scaling up, and as busy when scaling down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ pub(super) struct ReplicaCalculator<'a> {
     pub(super) tolerances: Tolerances,
     /// The period after a pod's start during which its CPU usage may be unrepresentative.
     pub(super) cpu_initialization: SignedDuration,
-    /// The initial readiness delay. A pod that has been unready since within this time of its start counts as never having been ready.
+    /// The initial readiness delay. An unready pod counts as never having been ready if it became unready within this time after its start.
     pub(super) initial_readiness: SignedDuration,
     pub(super) now: Timestamp,
 }
@@ -93,7 +94,7 @@ pub(super) fn by_utilization(
     propose(calculator, samples, resource == "cpu", &measure, &assumed)
 }
 
-/// The replicas that bring the average of a value to a target.
+/// Returns the number of replicas that would bring a metric's average value per pod to `target`, together with the current average.
 pub(super) fn by_average(
     calculator: &ReplicaCalculator,
     samples: PodMetricsInfo,
@@ -112,7 +113,8 @@ pub(super) fn by_average(
     propose(calculator, samples, is_cpu, &measure, &|_| target)
 }
 
-/// Returns the replicas that bring a total value, shared by all pods, to `target`.
+/// Returns the number of replicas that is needed to bring a metric from `value` to `target`. The metric is a single value for all pods
+/// together.
 pub(super) fn by_value(
     calculator: &ReplicaCalculator,
     value: i64,
@@ -133,8 +135,8 @@ pub(super) fn by_value(
     Ok(rounded_up(ratio * ready as f64))
 }
 
-/// Returns the replicas at which each one's share of `value` equals `target`, and the current share per replica. `running` is the current
-/// number of replicas.
+/// Returns the number of replicas at which `value` divided by the replicas equals `target`, and the current value per replica. `running` is
+/// the current number of replicas.
 pub(super) fn by_share(
     calculator: &ReplicaCalculator,
     running: i32,

@@ -120,7 +120,7 @@ fn replicas_follow_an_average_value_target() {
 }
 
 #[test]
-fn replicas_follow_a_total_value_target() {
+fn desired_replicas_scale_with_the_ratio_of_a_metric_to_its_value_or_average_value_target() {
     let pods: Vec<_> = ["ready", "ready", "unready"]
         .iter()
         .enumerate()
@@ -258,7 +258,7 @@ fn pod_level_requests_take_precedence_over_container_requests() {
 }
 
 #[test]
-fn a_pod_with_requests_of_its_own_needs_none_in_its_containers() {
+fn pod_level_requests_are_used_even_if_the_containers_request_nothing() {
     let pod = json!({"metadata": {"name": "p"}, "spec": {
         "resources": {"requests": {"cpu": "3"}}, "overhead": {"cpu": "250m"},
         "containers": [{"name": "main", "resources": {"requests": {"memory": "2"}}}, {"name": "other"}]}});

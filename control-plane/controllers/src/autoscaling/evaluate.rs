@@ -317,7 +317,7 @@ fn external_name(metric: &MetricIdentifier) -> String {
     format!("external metric {}({selector})", metric.name)
 }
 
-/// A selector as Go prints it, which is how conditions and events show it.
+/// Formats a label selector as upstream's Go code prints it, which is the form that an autoscaler's conditions and Events show.
 fn go_selector(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else {
         return "nil".into();
@@ -345,7 +345,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn selectors_are_shown_as_go_prints_them() {
+    fn label_selectors_in_messages_are_formatted_like_upstreams_go_struct() {
         let selector: LabelSelector = serde_json::from_value(json!({
             "matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "In", "values": ["d", "e"]}],
         }))
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_formatted_in_the_format_of_their_resource() {
+    fn memory_amounts_are_formatted_with_binary_suffixes_and_cpu_amounts_with_decimal_ones() {
         assert_eq!(amount("memory", 524_288_000_000).0, "500Mi");
         assert_eq!(amount("cpu", 250).0, "250m");
     }

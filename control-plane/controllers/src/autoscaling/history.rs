@@ -1,4 +1,4 @@
-//! An autoscaler's recent recommendations and scale events, and the limits that they put on its next step. Pure.
+//! An autoscaler's recent recommendations and scale events, and the limits that they put on its next scaling step. This module does no I/O.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -28,7 +28,7 @@ pub(super) struct Bounds<'a> {
     pub(super) down_window: SignedDuration,
 }
 
-/// A reason and its sentence, as a condition shows them.
+/// The `reason` and the `message` of an autoscaler's condition.
 pub(super) type ConditionReason = (&'static str, &'static str);
 
 /// A recommendation after stabilization and limits have been applied.
@@ -42,7 +42,8 @@ pub(super) struct NormalizedReplicas {
 }
 
 impl NormalizedReplicas {
-    /// Combines the stabilized recommendation and the limited one, each given with the reason that applies if that step changed the number.
+    /// Builds the result from the replica count after each of three steps: as `recommended`, after stabilization, and after the limits. The
+    /// last two each come with the condition reason that applies if that step changed the count.
     fn new(
         recommended: i32,
         (stable, held_back): (i32, ConditionReason),
@@ -250,7 +251,7 @@ impl History {
         limit.unwrap_or(current)
     }
 
-    /// Remembers a change that was made, for policies that count changes in a period.
+    /// Records that the replica count was changed from `from` to `to`, for the scaling policies that limit the change per period.
     pub(super) fn record(
         &mut self,
         from: i32,

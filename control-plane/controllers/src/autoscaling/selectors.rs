@@ -28,7 +28,7 @@ impl Selectors {
         self.by_scaler.remove(scaler);
     }
 
-    /// The autoscalers that select any of the pods.
+    /// Returns the keys of the autoscalers whose target's selector matches any of the pods.
     pub(super) fn selecting(&self, pods: &[Arc<Pod>]) -> Vec<String> {
         let mut found = BTreeSet::new();
         for pod in pods {
@@ -44,7 +44,7 @@ impl Selectors {
     }
 }
 
-/// Labels that every selected pod has.
+/// Returns the labels, with their values, that every pod which matches `selector` must have.
 pub(super) fn required(selector: &LabelSelector) -> Vec<Label<'_>> {
     let requirements = selector.requirements().iter();
     let equalities = requirements.filter_map(|r| match (r.operator(), r.values()) {

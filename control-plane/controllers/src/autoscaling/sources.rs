@@ -119,7 +119,7 @@ impl Sources<'_> {
         Ok(samples.collect())
     }
 
-    /// A metric of one object, in thousandths.
+    /// Fetches the custom metric `metric` of one object, and returns its value in thousandths.
     pub(super) async fn object(
         &self,
         kinds: &Kinds,
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gos_encoding_of_unset_fields_is_accepted() {
+    fn null_for_unset_fields_is_accepted_in_metrics_api_responses() {
         let pods =
             br#"{"items": [{"metadata": {"name": "p"}, "timestamp": null, "containers": null}]}"#;
         assert!(
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_go_writes_them() {
+    fn durations_in_gos_format_are_parsed() {
         for (text, expect) in [
             ("15s", Some(15_000)),
             ("1m15.5s", Some(75_500)),

@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 5;
 pub(super) struct Kinds(Mutex<HashMap<String, (Instant, Arc<Discovered>)>>);
 
 impl Kinds {
-    /// The resource of a kind.
+    /// Returns the API resource that serves `kind` in `group`, from cached or fresh discovery.
     pub(super) async fn find(
         &self,
         client: &Client,

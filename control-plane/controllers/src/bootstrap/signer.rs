@@ -90,7 +90,8 @@ fn signed<'a>(
     })
 }
 
-/// Id and secret of a token that may sign now.
+/// Returns the ID and the secret of the bootstrap token in `secret`, or `None` if the token is invalid, has expired or may not be used for
+/// signing.
 fn signing_token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     let (id, key) = (data(secret, "token-id"), data(secret, "token-secret"));
     let good = is_token(secret)

@@ -47,7 +47,8 @@ const SERVING: &str = "Auto approving kubelet serving certificate for the node's
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
 /// The interval at which a request for a reserved node name is retried.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
-/// The identity of upstream's informers, which may list everything. The approvers' own roles cover only requests.
+/// The user as which the approvers read other objects. It is the identity of upstream's informers, which may list everything, whereas the
+/// approvers' own roles cover only certificate signing requests.
 const READER: &str = "system:kube-controller-manager";
 
 pub(crate) fn start_client(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -87,7 +88,8 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     })
 }
 
-/// Whether a pending request may be approved after this change of a Node.
+/// Returns whether this change of a Node may allow a pending certificate signing request to be approved, because the Node was deleted or
+/// its labels or claimed names changed.
 fn may_free_names(change: &Change<Node>) -> bool {
     match change {
         Change::Applied { old, new } => old.as_ref().is_some_and(|old| {
@@ -155,7 +157,8 @@ impl Controller for Approval {
 }
 
 impl Approval {
-    /// Approves a client certificate, unless a token or an old certificate is being used to request the name of another machine.
+    /// Approves a request for a node's client certificate, unless the requester uses a join token or an old certificate to ask for a node
+    /// name that belongs to another machine.
     async fn client(
         &self,
         request: &CertificateSigningRequest,
@@ -323,7 +326,8 @@ impl Approval {
     }
 }
 
-/// Returns whether the requester is authorized to get such a certificate without manual approval.
+/// Returns whether the requester may get its certificate without manual approval. It uses a SubjectAccessReview to check the permission to
+/// create `subresource` of `certificatesigningrequests`.
 async fn may(
     client: &Client,
     request: &CertificateSigningRequest,

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::support::{Meta, is_ready_node};
 
-/// On Nodes and requests: the machine's Ed25519 public key, in hexadecimal digits.
+/// The annotation on Nodes and certificate signing requests that holds the machine's Ed25519 public key, in hexadecimal.
 const KEY: &str = "xebec.io/node-key";
 /// The annotation on a certificate request that holds the signature of `spec.request` by the machine's node key.
 const SIGNATURE: &str = "xebec.io/node-key-signature";
@@ -24,7 +24,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(60);
 pub(super) struct Requester<'a> {
     /// The public key whose possession the requester has proven.
     pub(super) key: Option<&'a str>,
-    /// Whether the requester authenticates with a certificate for the same name.
+    /// Whether the requester is renewing its certificate, that is, it authenticated with a certificate for the node name that it requests.
     pub(super) renews: bool,
 }
 
@@ -45,7 +45,8 @@ pub(super) fn proven_key(request: &CertificateSigningRequest) -> Option<&str> {
     verified.is_ok().then_some(key)
 }
 
-/// The node names that were granted recently, so that only one of two machines that request a name at once gets a certificate.
+/// The node names that were granted recently, each with the requester's node key (if any) and the time at which the reservation expires. If
+/// two machines request the same name at once, this ensures that only one gets a certificate.
 #[derive(Default)]
 pub(super) struct Reservations(HashMap<String, (Option<String>, Instant)>);
 

@@ -1,4 +1,4 @@
-//! Parses a certificate request, and checks whether a kubelet may make it. Pure.
+//! Parses a certificate request, and checks whether a kubelet may make it. It does no I/O.
 
 use std::net::IpAddr;
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_csr_may_request_only_the_subject_names_and_usages_that_kubelets_need() {
+    fn kubelet_csr_is_rejected_if_it_asks_for_more_names_or_usages_than_a_kubelet_needs() {
         check_case(KUBELET_CLIENT, |_, _| {}, Ok(()));
         check_case(
             KUBELET_CLIENT,

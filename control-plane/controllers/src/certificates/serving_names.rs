@@ -1,4 +1,4 @@
-//! Decides which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). Pure.
+//! Decides which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). It does no I/O.
 //!
 //! One CA signs the certificates of the API and of nodes, and a node writes its own addresses. So being listed on the Node is not enough: a
 //! name must also not belong to the API, to a Service or to another machine.
@@ -14,12 +14,12 @@ use super::request::ParsedCsr;
 use crate::options::AddressBlock;
 use crate::support::Meta;
 
-/// A ConfigMap of `kube-system`. Under each master's name it has the names of that master's API certificate, with spaces
-/// between them. The first one is the master's advertise address.
+/// The name of the ConfigMap in `kube-system` that lists the names in the masters' API certificates. Each key is a master's name, and its
+/// value is the space-separated names in that master's certificate. The first of them is the master's advertise address.
 pub const MASTER_NAMES: &str = "xebec-master-names";
-/// With this label, an administrator says that a Node is a master's machine. A node cannot set it itself.
+/// The label with which an administrator marks a Node as running on a master's machine. A node cannot set this label on itself.
 const ON_MASTER: &str = "node-restriction.kubernetes.io/xebec-master";
-/// The names of the API in every cluster, besides those that end in `.svc`.
+/// The host names and addresses that refer to the API server in every cluster, other than those that end in `.svc`.
 const API_NAMES: [&str; 5] = [
     "kubernetes",
     "kubernetes.default",
@@ -28,7 +28,7 @@ const API_NAMES: [&str; 5] = [
     "::1",
 ];
 
-/// The other party to which a requested name belongs.
+/// The existing owner of a name that a node has requested for its serving certificate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Owner {
     #[error("the API")]
@@ -41,12 +41,13 @@ pub(super) enum Owner {
     Node(String),
 }
 
-/// The names that the cluster knows from sources other than the requesting node.
+/// The host names and addresses that the cluster knows from sources other than the requesting node. A node's request for a serving
+/// certificate is checked against them.
 pub(super) struct KnownNames<'a> {
     pub(super) cluster_domain: &'a str,
     /// Whether every Node is treated as if it had the label [`ON_MASTER`].
     pub(super) all_nodes_are_on_masters: bool,
-    /// The data of [`MASTER_NAMES`].
+    /// The data of the ConfigMap [`MASTER_NAMES`]: for each master, the space-separated names in its API certificate.
     pub(super) masters: BTreeMap<String, String>,
     /// The endpoints of `default/kubernetes`. They cover masters of versions that do not write [`MASTER_NAMES`].
     pub(super) api_addresses: Vec<String>,
@@ -67,7 +68,7 @@ pub(super) enum Objection {
     Taken(Taken),
 }
 
-/// A requested name that also belongs to another party.
+/// A name that a node has requested for its serving certificate but that also belongs to someone else, together with that owner.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) name: String,
@@ -93,7 +94,7 @@ fn addresses(node: &Node) -> impl Iterator<Item = &NodeAddress> {
     node.status.iter().flat_map(|s| &s.addresses).flatten()
 }
 
-/// The Node's name and addresses, in their canonical spelling.
+/// Returns the Node's addresses and its name, each in canonical form.
 pub(super) fn claimed_names(node: &Node) -> Vec<String> {
     let addresses = addresses(node).map(|address| address.address.as_str());
     addresses.chain([node.name()]).map(canonical).collect()
@@ -211,8 +212,8 @@ mod tests {
 
     use super::*;
 
-    /// Reviews a request in which the node `n1` at 192.0.2.21 asks for that address and for `name`, which it lists with the address type
-    /// `kind`.
+    /// Reviews a serving certificate request from the node `n1` for its address 192.0.2.21 and for `name`, and returns the outcome as text.
+    /// The Node's status lists `name` as an address of the type `kind`.
     fn review(kind: &str, name: &str) -> String {
         let addresses = json!([{"type": "InternalIP", "address": "192.0.2.21"}, {"type": kind, "address": name}]);
         let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_has_no_name_of_the_api_a_service_or_another_machine() {
+    fn serving_certificate_omits_names_that_belong_to_the_api_a_service_or_another_machine() {
         let table = [
             ("Hostname", "n1", ""),
             ("InternalDNS", "n1.cluster.local", ""),
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_with_no_name_exclusive_to_the_node_is_not_approved() {
+    fn serving_csr_is_not_approved_if_none_of_its_names_belongs_only_to_the_node() {
         let node =
             serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
         let asks = |name: &str| ParsedCsr {
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_labelled_as_a_masters_machine_gets_only_that_machines_names() {
+    fn only_a_node_labelled_as_a_master_gets_the_masters_names_in_its_serving_certificate() {
         let addresses = json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "InternalIP", "address": "192.0.2.100"}, {"type": "ExternalDNS", "address": "api.example.org"}]);
         let request = ParsedCsr {
             dns_names: vec!["m1".into(), "api.example.org".into()],

@@ -35,7 +35,8 @@ use crate::options::SigningAuthority;
 const SHORTEST: Duration = Duration::from_secs(600);
 /// How far a new certificate is backdated, so that machines whose clocks are behind still accept it.
 const BACKDATE: SignedDuration = SignedDuration::from_secs(300);
-/// The lifetime below which a certificate's end is not moved earlier by [`BACKDATE`].
+/// The lifetime below which a certificate counts as short-lived. The expiry of other certificates is moved earlier by [`BACKDATE`], but
+/// that of a short-lived one is not.
 const SHORT: Duration = Duration::from_secs(8 * 3600);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -105,7 +106,7 @@ impl Controller for Signing {
     }
 }
 
-/// Leaves out the names that the approver has omitted.
+/// Removes from `parsed` the DNS names and IP addresses that the approver has listed as omitted in a condition of `request`.
 fn omit_names(request: &CertificateSigningRequest, parsed: &mut ParsedCsr) {
     let conditions = request.status.iter().flat_map(|s| &s.conditions).flatten();
     let omitted: Vec<&str> = conditions

@@ -1,7 +1,7 @@
-//! The subject of a signed certificate. Pure.
+//! Encodes the subject of a signed certificate. It does no I/O.
 //!
-//! rcgen keeps one value of each attribute, but a user has one organization for each group. So the subject is encoded here, and
-//! replaces the one in a certificate that rcgen has made.
+//! rcgen keeps only one value of each attribute, but a user's certificate has one organization value for each of the user's groups. So the
+//! subject is encoded here, and replaces the one in a certificate that rcgen has generated.
 
 use rcgen::{Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer, Tag};
@@ -14,15 +14,17 @@ const PRINTABLE_STRING: u8 = 0x13;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 
-/// Attributes below the OID 2.5.4, in the order in which Go writes them: country, province, locality, street, postal code,
-/// organization and unit.
+/// The last OID components, below 2.5.4, of a certificate subject's attributes, in the order in which the Go language's library writes
+/// them: country, province, locality, street, postal code, organization and organizational unit.
 const REPEATED: [u8; 7] = [6, 8, 7, 9, 17, 10, 11];
-/// The single-valued subject attributes: common name and serial number. If one has several values, Go reads the last.
+/// The last numbers of the OIDs of the certificate subject attributes that have a single value: common name and serial number. If a subject
+/// repeats one of them, Go's X.509 parser uses the last value.
 const SINGLE: [u8; 2] = [3, 5];
 /// The position of the subject in a `TBSCertificate` of version 3 (RFC 5280, 4.1).
 const SUBJECT_FIELD: usize = 5;
 
-/// The attributes that upstream copies from a request, in DER. A value that admission cannot read as text is left out.
+/// Encodes a certificate's subject in DER, with those attributes of the requested subject that upstream copies. An attribute value that is
+/// not readable as text, and that admission therefore cannot check, is left out.
 pub(super) fn encode(requested: &X509Name<'_>) -> Vec<u8> {
     let mut names = Vec::new();
     for attribute in REPEATED.into_iter().chain(SINGLE) {
@@ -45,7 +47,8 @@ pub(super) fn encode(requested: &X509Name<'_>) -> Vec<u8> {
     der(SEQUENCE, &names)
 }
 
-/// The certificate with another subject, signed again by its issuer's key. Both are in DER.
+/// Returns `certificate` with its subject replaced by `subject`, signed again with the issuer's `key`. The certificates and the subject are
+/// DER-encoded.
 pub(super) fn replace(
     certificate: &[u8],
     subject: &[u8],

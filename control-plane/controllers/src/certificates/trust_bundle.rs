@@ -18,7 +18,7 @@ use crate::support::Meta;
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
-/// Starts the publisher. Its queue has one key, which is empty.
+/// Starts the controller that publishes the ClusterTrustBundle. Its queue uses a single key, the empty one.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let bundles = context.informer::<ClusterTrustBundle>();
     queue.add(ObjectKey::default());

@@ -1,4 +1,4 @@
-//! Decides which scheduled time is due and whether anything prevents its run, and builds its Job. Pure.
+//! Decides which scheduled time of a CronJob is due and whether anything prevents that run, and builds the Job for it. It does no I/O.
 
 use std::sync::Arc;
 
@@ -160,7 +160,8 @@ pub(super) fn reference(job: &Job) -> ObjectReference {
     }
 }
 
-/// How the job ended (Complete or Failed), and when it completed.
+/// Returns the condition with which the Job finished (`Complete` or `Failed`), and its completion time if it completed. Returns `None` if
+/// it has not finished.
 pub(super) fn end_of(job: &Job) -> Option<(&'static str, Option<Timestamp>)> {
     let status = job.status.as_ref()?;
     let holds = |kind: &str| {
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_missed_time_is_due() {
+    fn cron_job_that_missed_several_scheduled_times_starts_a_job_only_for_the_latest() {
         let plain = cron_job(json!({}), None, false);
         check(
             &plain,
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn history_and_last_success_count_all_finished_jobs() {
+    fn history_limits_and_last_success_time_include_manually_created_jobs() {
         let jobs = [
             ended("unstarted", "Complete", None),
             ended("by-hand", "Complete", Some(2)),
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_missed_times_are_reported_within_the_deadline_only() {
+    fn only_missed_times_within_the_starting_deadline_count_towards_too_many_missed() {
         let schedule = Schedule::parse("*/10 * * * *", TimeZone::UTC).expect("a schedule");
         for (deadline, expected) in [(None, true), (Some(86_400), true), (Some(3600), false)] {
             let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_due_and_the_next_time_follow_from_the_last_run() {
+    fn due_run_and_next_run_are_computed_from_the_schedule_and_the_last_run() {
         // The schedule; then the last run, now, what is due and what comes next, as day and time. The 1st is a Thursday.
         let table = [
             ("0 * * * *", "01T10:00", "01T10:01", None, "01T11:00"),

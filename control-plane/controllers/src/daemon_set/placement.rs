@@ -1,4 +1,4 @@
-//! Decides whether a node should run a daemon set's pod, and pins the pod to its node. Pure.
+//! Decides whether a node should run a daemon set's pod, and pins the pod to its node. It does no I/O.
 
 use corev1_helpers::pod_matches_node;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -18,7 +18,7 @@ pub(super) enum Placement {
     Run,
     /// The node gets no new pod, but an existing one may stay.
     Keep,
-    /// The node must not run a pod.
+    /// The node must not run a pod of the DaemonSet.
     Avoid,
 }
 
@@ -105,7 +105,7 @@ pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
     });
 }
 
-/// The node that a pod is on, or is meant for.
+/// Returns the name of the node that a pod is scheduled to or, if it is not scheduled yet, the node that it is pinned to.
 pub(super) fn target_node(pod: &Pod) -> Option<&str> {
     if !node_name(pod).is_empty() {
         return Some(node_name(pod));

@@ -1,4 +1,4 @@
-//! Plans which daemon pods to create and to delete, and computes the status. Pure.
+//! Plans which daemon pods to create and to delete, and computes the DaemonSet's status. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.gene
 /// The label on a daemon set's pods with the set's template generation at the time they were created.
 pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
-/// A node and the set's pods on it.
+/// The DaemonSet's pods on one node, and whether that node should run one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodePods {
     /// Whether the node should run a pod, or `None` if the node does not exist.
@@ -29,7 +29,7 @@ pub(super) struct NodePods {
 /// The pods to create and to delete in one reconciliation.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Nodes that get a pod.
+    /// The names of the nodes on which a pod is to be created.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
     /// The finished pods to delete, with their nodes. Failed pods are deleted with a backoff.
@@ -37,7 +37,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Limits the plan to one burst, leaving the rest to later reconciliations.
+    /// Limits the plan to at most `BURST_REPLICAS` pod creations and as many deletions. Later reconciliations do the rest.
     pub(super) fn limited(mut self) -> Self {
         self.create.truncate(BURST_REPLICAS);
         self.delete.truncate(BURST_REPLICAS);
@@ -181,7 +181,7 @@ pub(super) mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A pod `NAME:HASH:STATE`, where the state is ready, unready, failed or deleting.
+    /// Builds a test pod from a text of the form `NAME:HASH:STATE`, where the state is `ready`, `unready`, `failed` or `deleting`.
     pub(in super::super) fn pod(text: &str) -> Arc<Pod> {
         let parts: Vec<&str> = text.split(':').collect();
         let mut value = json!({
@@ -282,7 +282,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_status_of_a_node_is_that_of_its_oldest_pod() {
+    fn daemon_set_status_counts_only_the_oldest_pod_of_each_node() {
         // The pods of one node, oldest first; whether it counts as scheduled, ready and updated.
         let table: [(&[&str], _); 5] = [
             (&["a:1:ready", "bb:2:unready"], (1, 1, None)),
@@ -318,7 +318,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_deleted_pod_counts_until_it_has_ended() {
+    fn a_daemon_pod_that_is_being_deleted_counts_as_present_until_it_has_terminated() {
         let mut pod = Arc::unwrap_or_clone(pod("a:1:deleting"));
         assert!(counts(&pod));
         pod.status.get_or_insert_default().phase = Some("Failed".into());
@@ -326,7 +326,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_daemon_set_status_counts_nodes() {
+    fn daemon_set_status_counts_the_desired_scheduled_ready_updated_and_misscheduled_nodes() {
         let set: DaemonSet =
             serde_json::from_value(json!({"metadata": {"generation": 2}})).expect("a daemon set");
         let by_node = nodes(&[

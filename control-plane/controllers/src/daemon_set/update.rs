@@ -1,4 +1,5 @@
-//! Plans the rolling update of a daemon set: which old pods to delete next, or which nodes first get a second pod. Pure.
+//! Plans the rolling update of a DaemonSet: which old pods to delete next, or, with `maxSurge`, which nodes get a new pod beside the old
+//! one. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub(super) fn allows_surge(set: &DaemonSet) -> bool {
     is_rolling(set) && limits(set, 100).is_ok_and(|(surge, _)| surge > 0)
 }
 
-/// The new and the old pod of a node that are not terminating, if there is at most one of each.
+/// A node's updated pod and its outdated pod, not counting terminating pods. A node has a `Pair` only if it has at most one of each.
 struct Pair<'a> {
     new: Option<&'a Arc<Pod>>,
     old: Option<&'a Arc<Pod>>,
@@ -90,7 +91,8 @@ pub(super) fn plan(
     Ok(plan.limited())
 }
 
-/// Deletes old pods while the number of unavailable pods stays within the limit. The core loop creates their replacements.
+/// Plans the deletion of a DaemonSet's outdated pods, as far as the number of unavailable pods stays within `max_unavailable`. The
+/// controller's regular sync creates their replacements.
 fn replace(
     nodes: &[(&String, &NodePods)],
     updated: impl Fn(&Pod) -> bool,
@@ -127,7 +129,8 @@ fn replace(
     }
 }
 
-/// Makes new pods beside old ones and deletes an old one when its successor is available.
+/// Plans a DaemonSet's rolling update with `maxSurge`: new pods are created beside the old ones, and an old pod is deleted once its
+/// replacement is available.
 fn surge_over(
     nodes: &[(&String, &NodePods)],
     updated: impl Fn(&Pod) -> bool,

@@ -44,7 +44,7 @@ pub(super) fn size(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// The number of pods that a set has.
+/// Returns the number of pods that a ReplicaSet has according to its status.
 pub(super) fn actual(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |s| s.replicas)
 }
@@ -220,8 +220,9 @@ fn number(set: &ReplicaSet, annotation: &str) -> Option<i32> {
         .filter(|number| *number >= 0)
 }
 
-/// Scales without a rollout. A single active ReplicaSet gets all replicas. Several share the added or removed replicas in proportion to
-/// their sizes, so that a running rollout is neither hastened nor undone.
+/// Returns the scaling steps for a change of the replica count, without advancing a rollout. A single active ReplicaSet gets all replicas.
+/// Several active ReplicaSets share the added or removed replicas in proportion to their sizes, so that a running rollout is neither sped
+/// up nor undone.
 pub(super) fn proportional(
     deployment: &Deployment,
     new: Option<&ReplicaSet>,
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn scaling_during_a_rollout_keeps_proportions() {
+    fn scaling_during_a_rollout_scales_the_old_and_new_replica_sets_proportionally() {
         // Documented example: 10 replicas (8 old, 5 new with maxSurge 3) scaled to 15 become 11 and 7.
         let deployment = deployment(15, "3", "2");
         let steps = proportional(
@@ -449,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn added_and_removed_replicas_are_shared_among_the_sets() {
+    fn scaling_distributes_replicas_proportionally_among_the_replica_sets() {
         // Replicas, maxSurge, the former maximum, and the sizes of the new set and the older ones, before and after.
         type Sizes = [i32; 3];
         let table: [(i32, &str, i32, Sizes, Sizes); 13] = [

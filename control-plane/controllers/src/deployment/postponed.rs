@@ -1,5 +1,5 @@
-//! The Deployment statuses whose writes batching has postponed. Progress is measured against the previous status, so the next status is
-//! computed as if they had been written.
+//! Remembers the Deployment statuses that have not been written yet because writes are batched. A Deployment's progress is measured against
+//! its previous status, so the next status is computed as if the postponed one had been written.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,8 @@ impl Postponed {
             .insert(ObjectKey::of(stored), (stored.status.clone(), status));
     }
 
-    /// The Deployment with its unwritten status. None if there is none, or if another status was written since.
+    /// Returns the Deployment with the status whose write was postponed. Returns `None` if no status is postponed, or if another status has
+    /// been written since.
     pub(super) fn as_if_written(&self, stored: &Deployment) -> Option<Deployment> {
         let all = self.0.lock();
         let (before, status) = all.get(&ObjectKey::of(stored))?;
@@ -39,8 +40,8 @@ impl Postponed {
     }
 }
 
-/// Returns whether writing `status` may be postponed, because it changes only counts and times of an unfinished rollout. Clients wait for
-/// any other change, and the next leader needs it.
+/// Returns whether writing `status` may be postponed. That is the case if it changes only the counts and times of an unfinished rollout.
+/// Any other change must be written at once, because clients wait for it and the next leader needs it.
 pub(super) fn may_wait(stored: &Deployment, status: &DeploymentStatus) -> bool {
     stored.status.as_ref().is_some_and(|written| {
         written != status
@@ -66,8 +67,8 @@ mod tests {
     use super::super::status::{Progress, Reporter};
     use super::*;
 
-    /// One test step: the seconds that pass, whether the template switches to the other ReplicaSet, the pods and the ready pods of both
-    /// sets, and whether the cluster is busy.
+    /// One test step. It holds the seconds that pass, whether the template switches to the other ReplicaSet, the numbers of pods and of
+    /// ready pods in both ReplicaSets, and whether the cluster is busy.
     type Step = (i64, bool, [i32; 4], bool);
 
     fn set(replicas: i32, ready: i32) -> ReplicaSet {

@@ -1,4 +1,4 @@
-//! Finds or builds a Deployment's current ReplicaSet, and counts revisions in annotations. Pure.
+//! Finds or builds a Deployment's current ReplicaSet, and tracks revision numbers in annotations. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ pub(super) const NOT_COPIED: [&str; 6] = [
 ];
 /// Label that tells the sets of one deployment apart.
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
-/// Longest list of former revisions, in characters.
+/// The maximum length of a ReplicaSet's annotation that lists its former revisions, in characters.
 const HISTORY_LIMIT: usize = 2000;
-/// Longest name of an object.
+/// The maximum length of an object's name.
 const NAME_LIMIT: usize = 253;
 
 /// Splits the ReplicaSets into the one with the current template (the oldest, if there are several) and all others.
@@ -79,7 +79,7 @@ pub(super) fn highest(sets: &[ReplicaSet]) -> i64 {
     sets.iter().map(revision).max().unwrap_or(0)
 }
 
-/// The set for the deployment's template, ready to be created.
+/// Builds the new ReplicaSet for the Deployment's current template. `old` are the Deployment's existing ReplicaSets.
 pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Outcome<ReplicaSet> {
     let spec = deployment.spec.clone();
     let collision_count = deployment.status.as_ref().and_then(|s| s.collision_count);
@@ -122,7 +122,8 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
     Ok(set)
 }
 
-/// Returns the existing new ReplicaSet with updated annotations and `minReadySeconds`, or `None` if they are up to date.
+/// Returns a copy of `set`, the Deployment's new ReplicaSet, with its annotations and `minReadySeconds` updated from the Deployment.
+/// Returns `None` if they are already up to date.
 pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Option<ReplicaSet> {
     let mut changed = set.clone();
     annotate(
@@ -163,7 +164,8 @@ fn annotate_replicas(deployment: &Deployment, annotations: &mut BTreeMap<String,
     annotations.insert(MAX_REPLICAS.into(), max_replicas(deployment).to_string());
 }
 
-/// Copies the deployment's annotations and raises the revision to `next`, remembering the former one.
+/// Copies the Deployment's annotations into `annotations`, those of a ReplicaSet, and raises the revision annotation to `next`. The former
+/// revision is appended to the revision history annotation.
 fn annotate(deployment: &Deployment, annotations: &mut BTreeMap<String, String>, next: i64) {
     for (key, value) in deployment.metadata.annotations.iter().flatten() {
         if !NOT_COPIED.contains(&key.as_str()) {

@@ -1,4 +1,5 @@
-//! The rollback that a deprecated annotation asks for. `kubectl rollout undo` does not need it, but older tools do. Pure.
+//! Rolls a Deployment back when its deprecated rollback annotation requests that. `kubectl rollout undo` does not use the annotation, but
+//! older tools do. This module does no I/O.
 //!
 //! Upstream: `pkg/controller/deployment/rollback.go`.
 
@@ -8,7 +9,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use super::revision::{NOT_COPIED, ROLLBACK_TO, TEMPLATE_HASH, is_of, revision};
 use crate::support::Meta;
 
-/// The type, reason and message of the Event that tells the result.
+/// The type, reason and message of the Event that reports the result of a rollback.
 pub(super) type Report = (EventType, &'static str, String);
 
 /// Returns the revision that the Deployment's rollback annotation requests, if any. 0 means the revision before the latest.
@@ -16,7 +17,8 @@ pub(super) fn requested(deployment: &Deployment) -> Option<i64> {
     deployment.annotation(ROLLBACK_TO)?.parse().ok()
 }
 
-/// Gives the deployment the template and annotations of a revision, if there is one, and removes the request.
+/// Rolls the Deployment back to revision `to`: copies the template and annotations from the ReplicaSet of that revision, if it exists. It
+/// also removes the annotation that requested the rollback, and returns the Event to record.
 pub(super) fn roll_back(deployment: &mut Deployment, sets: &[&ReplicaSet], to: i64) -> Report {
     let annotations = deployment.metadata.annotations.get_or_insert_default();
     annotations.remove(ROLLBACK_TO);

@@ -359,7 +359,7 @@ fn replica_failure(new: Option<&ReplicaSet>, all: &[&ReplicaSet]) -> Option<Depl
         .or_else(|| all.iter().find_map(|set| failure(set)))
 }
 
-/// Sets a condition; one with the same status and reason stays as it is.
+/// Sets a condition in the Deployment's status. An existing condition with the same type, status and reason is left unchanged.
 fn set_condition(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     let conditions = status.conditions.get_or_insert_default();
     if let Some(current) = conditions.iter().find(|c| c.type_ == condition.type_) {
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn pausing_and_resuming_are_each_recorded_once_in_the_status() {
+    fn deployment_status_changes_only_once_when_it_is_paused_and_once_when_it_is_resumed() {
         let mut paused = deployment(true);
         let status = Reporter::new(at(1))
             .pause_or_resume(&paused)

@@ -22,7 +22,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_active, is_namespace_terminating, node_name};
 
-/// On a generated claim: the entry of `spec.resourceClaims` that it was made for.
+/// The annotation on a generated ResourceClaim that names the entry of the pod's `spec.resourceClaims` for which the claim was created.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum length of a `generateName`, so that generated names have at most 63 characters.
 const PREFIX_LIMIT: usize = 57;
@@ -131,8 +131,8 @@ impl Controller for PodClaims {
 }
 
 impl PodClaims {
-    /// Returns the name of the entry's generated claim, creating the claim if it does not exist. Returns `None` if the entry needs no
-    /// generated claim.
+    /// Returns the name of the ResourceClaim that is generated from a template for `entry`, an item of the pod's `resourceClaims`. Creates
+    /// the claim if it does not exist. Returns `None` if the entry needs no generated claim.
     async fn generated(&self, pod: &Pod, entry: &PodResourceClaim) -> Outcome<Option<String>> {
         let named = ClaimName::of(pod, entry);
         let template = entry.resource_claim_template_name.as_deref();
@@ -244,8 +244,8 @@ fn from_template(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> Re
     }
 }
 
-/// Builds a `generateName` from the pod's and the entry's names, shortening both in proportion if they are too long together. Both are
-/// ASCII.
+/// Builds the `generateName` of a ResourceClaim from the name of the pod and the name of the `entry` in its `resourceClaims`. If they are
+/// too long together, both are shortened in proportion. Both names must be ASCII.
 fn name_prefix(pod: &str, entry: &str) -> String {
     let whole = format!("{pod}-{entry}-");
     if whole.len() <= PREFIX_LIMIT {
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_claim_name_prefixes_are_shortened_in_proportion() {
+    fn long_pod_and_claim_names_are_shortened_proportionally_in_the_generated_name_prefix() {
         assert_eq!(name_prefix("web", "gpu"), "web-gpu-");
         let prefix = name_prefix(&"p".repeat(63), &"c".repeat(63));
         assert_eq!(prefix, format!("{}-{}", "p".repeat(28), "c".repeat(28)));

@@ -129,7 +129,8 @@ impl Release {
         }
     }
 
-    /// Returns whether the claim's owning pod is done. The claim of a deleted pod is left to the garbage collector.
+    /// Returns whether the pod that owns the claim still exists and will never run again. If that pod was deleted, it returns false, and
+    /// the claim is left to the garbage collector.
     fn owner_is_done(&self, claim: &ResourceClaim) -> bool {
         owning_pod(claim).is_some_and(|owner| {
             let pod = self
@@ -140,8 +141,10 @@ impl Release {
     }
 }
 
-/// Returns whether the claim loses its allocation and its finalizer when `remaining` of its consumers still need it. An allocation without
-/// the finalizer is not the scheduler's. An allocation that has no consumer yet waits for a pod, unless the claim is deleted.
+/// Returns whether the claim must lose its allocation and its finalizer, given that `remaining` of its consumers still need it.
+///
+/// An allocation without the finalizer is kept, because the scheduler did not make it. An allocation that has no consumer yet is kept for a
+/// future pod, unless the claim is being deleted.
 fn ends_allocation(claim: &ResourceClaim, remaining: usize) -> bool {
     let had_consumers = !consumers(claim).is_empty();
     remaining == 0 && claim.has_finalizer(FINALIZER) && (had_consumers || claim.is_deleting())
@@ -153,7 +156,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_schedulers_allocation_ends_with_its_last_consumer_or_with_the_claim() {
+    fn claim_is_deallocated_when_its_last_consumer_leaves_or_it_is_deleted_while_unused() {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (finalizer, deleted, before, remaining, expect) in [
             (FINALIZER, None, 1, 1, false),

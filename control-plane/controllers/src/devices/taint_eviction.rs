@@ -34,7 +34,8 @@ const BY_POOL: &str = "pool";
 /// The name of the index of ResourceSlices with a NoExecute taint by `DRIVER/POOL`. Most pools have no such taint.
 const BY_TAINTED_POOL: &str = "tainted pool";
 
-/// Starts the device taint eviction controller. Its queue holds the keys of pods, and those of rules, which have no namespace.
+/// Starts the device taint eviction controller. Its queue holds the keys of both pods and DeviceTaintRules. The key of a rule has no
+/// namespace.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();

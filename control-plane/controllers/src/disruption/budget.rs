@@ -1,4 +1,4 @@
-//! The arithmetic of a disruption budget. Pure.
+//! Computes the status of a PodDisruptionBudget, including how many disruptions it allows. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 pub(super) struct Expected {
     pub(super) pods: i32,
     pub(super) healthy: i32,
-    /// Pods without a controller, which cannot be counted by scale.
+    /// The names of the selected pods that have no controller, and that therefore cannot be counted through a controller's replica count.
     pub(super) unmanaged: Vec<String>,
 }
 
@@ -32,8 +32,8 @@ pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// Computes the budget's expected pod counts. `total` is the sum of the controllers' scales if the budget needs them, and otherwise the
-/// number of pods.
+/// Computes how many pods the PodDisruptionBudget expects, and how many of them must be healthy. `total` is the sum of the desired replica
+/// counts of the pods' controllers if the budget depends on those, and otherwise the number of pods.
 pub(super) fn expected(
     budget: &PodDisruptionBudget,
     total: i32,
@@ -53,7 +53,8 @@ pub(super) fn expected(
     })
 }
 
-/// Returns the granted evictions that still count, and the time at which the next of them expires.
+/// Returns the entries of the budget's `disruptedPods` that still count, because the pod is not being deleted yet and its eviction has not
+/// timed out. Also returns the time at which the next of these entries expires.
 pub(super) fn disrupted_pods(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_without_numbers_expects_no_pods() {
+    fn budget_without_min_available_or_max_unavailable_has_zero_expected_pods() {
         let found = expected(&PodDisruptionBudget::default(), 3, Vec::new());
         assert_eq!(found.expect("valid"), Expected::default());
     }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_that_is_not_terminated_has_a_stale_disruption_condition() {
+    fn disruption_condition_becomes_stale_only_on_a_pod_that_is_not_being_terminated() {
         let check = |status: &str, reason: &str, phase: &str, expect: Option<i64>| {
             let pod = json!({"status": {"phase": phase, "conditions": [{"type": "DisruptionTarget",
                 "status": status, "reason": reason, "lastTransitionTime": "1970-01-01T00:01:00Z"}]}});

@@ -1,4 +1,4 @@
-//! The ownership graph, as far as the watched resources show it. Pure: it takes changes and returns the UIDs to reconcile.
+//! The ownership graph of the objects of the watched resources. It does no I/O: it takes changes and returns the UIDs to reconcile.
 //!
 //! An owner reference matches an object only if group, kind, name, namespace and UID all agree. What is learned from a wrong reference
 //! never applies to another reference with the same UID.
@@ -23,7 +23,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// The owner behind a reference; its namespace, if its kind has one, is the dependent's.
+    /// Returns the identity of the owner that `reference` refers to. `namespace` is the dependent's namespace, which is also the owner's if
+    /// the owner's kind is namespaced.
     pub(super) fn of_owner(reference: &OwnerReference, namespace: &str) -> Self {
         Self {
             group: group(reference).into(),
@@ -86,7 +87,7 @@ impl Phase {
     }
 }
 
-/// One object that a watch has shown.
+/// A node of the ownership graph, which represents one object that a watch has reported.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
     pub(super) identity: Identity,
@@ -106,11 +107,11 @@ impl Node {
     }
 }
 
-/// The objects that name one uid as their owner's.
+/// The objects whose `ownerReferences` name one particular owner uid.
 #[derive(Default)]
 struct Referrers {
     uids: BTreeSet<String>,
-    /// The identities under which that owner is known not to exist.
+    /// The identities under which the owner with this uid was looked up and found not to exist.
     absent: HashSet<Identity>,
 }
 
@@ -141,7 +142,8 @@ impl Graph {
         })
     }
 
-    /// Returns the UIDs of the objects whose owners do not all keep them alive.
+    /// Returns the UIDs of the objects that may need to be collected, because at least one of their owners is not in the graph or is
+    /// deleting its dependents.
     pub(super) fn in_doubt(&self) -> Vec<String> {
         let nodes = self.nodes.values().filter(|node| !self.is_kept(node));
         nodes.map(|node| node.identity.uid.clone()).collect()
@@ -187,7 +189,7 @@ impl Graph {
         })
     }
 
-    /// Remembers that there is no such object, as long as something refers to its uid.
+    /// Records that the object `owner` does not exist. The record is kept only for as long as some object refers to its UID.
     pub(super) fn mark_absent(&mut self, owner: Identity) {
         if let Some(referrers) = self.referrers.get_mut(&owner.uid) {
             referrers.absent.insert(owner);
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_owner_is_recorded_per_full_reference_and_only_while_referenced() {
+    fn absent_owner_is_remembered_only_for_the_exact_reference_and_while_a_dependent_has_it() {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
         let typo = OwnerReference {
             name: "typo".into(),

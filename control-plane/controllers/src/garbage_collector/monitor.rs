@@ -35,7 +35,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of deleted CRDs that are remembered.
 const DELETED_CRDS_LIMIT: usize = 10_000;
 
-/// Group and kind.
+/// An API group and the name of a kind in it.
 type GroupKind = (String, String);
 
 /// The state that the garbage collector's watches have observed.
@@ -71,7 +71,7 @@ impl Observed {
         resources.iter().find(|r| serves(r, object)).cloned()
     }
 
-    /// The name of the deleted CRD that defined the object's kind.
+    /// Returns the name of the CRD that defined the object's kind, if that CRD was deleted.
     pub(super) fn deleted_crd(&self, object: &Identity) -> Option<String> {
         let kind = (object.group.clone(), object.kind.clone());
         self.deleted_crds.lock().get(&kind).cloned()
@@ -151,7 +151,7 @@ struct Monitors {
     running: HashMap<Arc<str>, Monitor>,
     /// The merged events of all watches. `None` marks the end of a watch.
     events: SelectAll<BoxStream<'static, (Arc<str>, Option<RawEvent>)>>,
-    /// The kind of each CRD, by name.
+    /// The group and kind that each CRD defines, keyed by the CRD's name.
     crds: HashMap<String, GroupKind>,
 }
 
@@ -177,8 +177,8 @@ impl Monitor {
         }
     }
 
-    /// Returns whether the watch continues after this discovery result. It survives a change of versions, and a failed discovery of its
-    /// group.
+    /// Returns whether this monitor's watch should continue, given the discovery result `found`. The watch continues even if the resource's
+    /// versions have changed, or if the discovery of its API group has failed.
     fn goes_on(&self, found: &Discovered) -> bool {
         let own = &self.resource;
         let mut resources = found.resources.iter();
@@ -348,7 +348,8 @@ impl Monitors {
         self.look_at_all_in_doubt();
     }
 
-    /// Queues all objects whose owners are in doubt, so that those waiting for a kind to appear or disappear skip their backoff.
+    /// Queues all objects that have an owner which is not known to keep them alive. Objects that are waiting for their owner's kind to
+    /// appear or disappear thus skip their backoff.
     fn look_at_all_in_doubt(&self) {
         let uids = self.observed.graph.lock().in_doubt();
         self.look_at(BTreeSet::from_iter(uids));

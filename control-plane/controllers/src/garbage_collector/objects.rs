@@ -156,7 +156,7 @@ impl Objects {
         Ok(items.into_iter().find(|found| found.uid == object.uid))
     }
 
-    /// The resource that serves the object's kind now.
+    /// Asks API discovery for the resource that currently serves the object's kind. Returns `None` if the kind is not served.
     async fn discover(&self, object: &Identity) -> Result<Option<ApiResource>, Status> {
         let mut found = match discover_group(&self.client, &object.group).await {
             Err(status) if status.is_not_found() => return Ok(None),

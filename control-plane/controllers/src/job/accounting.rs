@@ -22,7 +22,8 @@ use crate::support::{Meta, count, join_all_fairly, nonzero, phase};
 const MAX_UNCOUNTED: usize = 500;
 
 impl JobController {
-    /// Flushes the status, removes finalizers, counts, and ends the job when nothing is left.
+    /// Accounts for a Job's finished pods: writes them to the status as uncounted, removes their finalizers, and then adds them to the
+    /// status counters. Finishes the Job when no pod is left to count.
     pub(super) async fn account(&self, key: &ObjectKey, mut sync: Sync, changed: bool) -> Outcome {
         let now = self.context.now();
         let before = self.jobs.get(key).and_then(|job| job.status.clone());
@@ -147,8 +148,8 @@ impl JobController {
     }
 }
 
-/// Lists finished pods as uncounted in the job's status. Returns the pods whose finalizer may then be removed, and whether no others
-/// remain.
+/// Adds the Job's finished pods to `status.uncountedTerminatedPods`. Returns the pods whose finalizer may be removed once that status is
+/// written, and whether all finished pods fitted into the list.
 pub(super) fn list_uncounted(sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
     let completions = completions(&sync.job).unwrap_or(0);
     let indexed = is_indexed(&sync.job);
@@ -192,7 +193,7 @@ pub(super) fn list_uncounted(sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
     (released, all)
 }
 
-/// Whether the pod's finalizer may be removed.
+/// Returns whether the Job's tracking finalizer may be removed from the pod.
 fn may_go(sync: &Sync, pod: &Pod, has_failed: bool) -> bool {
     sync.job.is_deleting()
         || sync.verdict.is_some()
@@ -200,7 +201,8 @@ fn may_go(sync: &Sync, pod: &Pod, has_failed: bool) -> bool {
         || (has_failed && !awaits_successor(sync, pod))
 }
 
-/// Counts those uncounted pods whose finalizer is gone. Returns whether there were any.
+/// Moves the pods whose finalizer is gone from the Job's `uncountedTerminatedPods` into its `succeeded` and `failed` counts. `tracked`
+/// holds the UIDs of the pods that still have the finalizer. Returns whether any pod was moved.
 fn clean_uncounted(job: &mut Job, tracked: &BTreeSet<String>) -> bool {
     let status = job.status.get_or_insert_default();
     let mut uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
@@ -227,7 +229,7 @@ fn clean_uncounted(job: &mut Job, tracked: &BTreeSet<String>) -> bool {
     counted
 }
 
-/// Puts the numbers of this reconciliation into the status.
+/// Writes the pod counts and the completed and failed indexes that this reconciliation has computed into the Job's status.
 fn write_counts(sync: &mut Sync) {
     let indexed = is_indexed(&sync.job);
     let numbers = &sync.numbers;

@@ -157,7 +157,8 @@ pub(super) fn count_pods(sync: &Sync) -> PodCounts {
     numbers
 }
 
-/// Returns the condition with which the job ends now, if it does. The interim conditions come first, in upstream's order of precedence.
+/// Returns the condition that decides the job's outcome, or `None` if the job continues. An existing interim condition
+/// (`SuccessCriteriaMet` or `FailureTarget`) is considered first, in upstream's order of precedence.
 pub(super) fn verdict(sync: &Sync, now: Timestamp) -> Option<JobCondition> {
     let job = &sync.job;
     if let Some(met) = find(job, SUCCESS_CRITERIA_MET) {

@@ -1,4 +1,5 @@
-//! Completion indexes: sets of them as text, and which are pending or failed. Pure.
+//! The completion indexes of an indexed Job: parses and formats sets of indexes, and computes which indexes are pending or failed. It does
+//! no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -65,7 +66,8 @@ pub(super) fn earlier_failures(pod: &Pod) -> i32 {
     annotated(pod, FAILURE_COUNT).saturating_add(annotated(pod, IGNORED_FAILURE_COUNT))
 }
 
-/// Returns the index's counted and ignored failures at the time when the replacement of this failed pod starts.
+/// Returns the numbers of counted and of ignored failures of a completion index, including the failure of `pod`. These are the numbers with
+/// which the pod's replacement starts. Both are 0 without a pod.
 pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = pod else { return (0, 0) };
     let policy = sync
@@ -104,7 +106,8 @@ pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     Some(all)
 }
 
-/// The lowest `count` indexes that are neither done, failed nor under way.
+/// Returns the lowest `count` completion indexes of an indexed Job that have not succeeded, have not failed, and have no pod working on
+/// them.
 pub(super) fn pending(sync: &Sync, count: usize) -> Vec<i32> {
     let mut taken = sync.numbers.succeeded_indexes.clone();
     taken.extend(sync.active.iter().filter_map(|p| completion_index(p)));

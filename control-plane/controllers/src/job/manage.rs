@@ -1,4 +1,4 @@
-//! Makes and removes a job's pods.
+//! Creates and deletes a Job's pods.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::support::{
     owner_reference, pod_from_template, slow_start,
 };
 
-/// The maximum length of an indexed pod's name prefix. The name is the host name plus five random characters.
+/// The maximum length of the name prefix of an indexed Job's pod. The pod's name consists of its host name and five random characters.
 const INDEXED_PREFIX_LIMIT: usize = 58;
 
 impl JobController {

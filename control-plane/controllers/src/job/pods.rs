@@ -87,7 +87,7 @@ impl FailureRecord {
         self
     }
 
-    /// How long to wait until the next pod may start.
+    /// Returns the backoff that remains at `now` before the Job may start its next pod. It is zero if there are no failures.
     pub(super) fn remaining(&self, now: Timestamp) -> Duration {
         let Some(last) = self.last.filter(|_| self.failures > 0) else {
             return Duration::ZERO;
@@ -183,7 +183,8 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize) -> Vec<Arc<Pod>> {
     chosen
 }
 
-/// The pods that have done the least work. Unlike a ReplicaSet, a Job compares exact times, and ignores deletion costs.
+/// Returns the `count` pods that have done the least work, which are the best candidates for deletion. Unlike a ReplicaSet, a Job compares
+/// exact timestamps and ignores pod deletion costs.
 ///
 /// Upstream: `ActivePods`.
 fn least_useful(pods: &[Arc<Pod>], count: usize) -> Vec<Arc<Pod>> {

@@ -1,4 +1,4 @@
-//! A job's pod failure policy and success policy. Pure.
+//! Evaluates a Job's pod failure policy and success policy. It does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(super) struct PolicyMatch {
     pub(super) fails_job: Option<String>,
 }
 
-/// Whether a pod is replaced only when it has really ended, not as soon as it is being deleted.
+/// Returns whether the Job replaces a pod only after the pod has terminated, rather than as soon as its deletion begins.
 pub(super) fn only_replace_failed(job: &Job) -> bool {
     job.spec
         .as_ref()

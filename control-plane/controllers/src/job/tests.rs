@@ -19,7 +19,7 @@ fn job(spec: Value, status: Value) -> Job {
     serde_json::from_value(job).expect("a job")
 }
 
-/// A tracked pod that was created in second 100.
+/// Returns a pod that has the job tracking finalizer and a creation time of 100 seconds on the test clock. `more` is merged into it.
 fn pod(name: &str, phase: &str, more: Value) -> Arc<Pod> {
     let mut pod = json!({"metadata": {"name": name, "uid": name, "finalizers": [TRACKING], "creationTimestamp": time(100)},
         "spec": {"containers": []}, "status": {"phase": phase}});
@@ -59,7 +59,7 @@ fn names(pods: &[Arc<Pod>]) -> String {
 }
 
 #[test]
-fn a_pods_finish_time_is_the_best_available_timestamp() {
+fn pod_finish_time_falls_back_from_container_exits_to_readiness_deletion_and_creation() {
     let container = |name: &str, end: Option<i64>| {
         let state = end.map(|end| json!({"terminated": {"exitCode": 1, "finishedAt": time(end)}}));
         json!({"name": name, "ready": false, "restartCount": 0, "image": "", "imageID": "", "state": state})
@@ -91,7 +91,7 @@ fn per_index() -> Job {
 }
 
 #[test]
-fn an_index_starts_again_after_a_pod_that_never_ran() {
+fn job_index_whose_pod_failed_without_running_is_started_again_after_the_backoff() {
     let sync = sync(per_index(), vec![indexed("rejected", "Failed", 0, 1)]);
     let wait = Some(Duration::from_secs(5));
     assert_eq!(
@@ -125,7 +125,7 @@ fn only_the_last_failed_pod_of_a_pending_index_keeps_its_finalizer() {
 }
 
 #[test]
-fn full_lists_of_uncounted_pods_are_drained_in_batches() {
+fn uncounted_terminated_pods_beyond_the_status_limit_are_processed_in_batches_of_500() {
     let pods = (0..502).map(|at| pod(&at.to_string(), "Succeeded", json!({})));
     let pods: Vec<_> = pods.collect();
     for listed in [&pods[..0], &pods[2..]] {

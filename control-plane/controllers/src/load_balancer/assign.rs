@@ -22,12 +22,13 @@ pub(super) struct Request {
     pub ports: BTreeSet<Port>,
     /// The subset of `ports` on which the Service is already served.
     pub granted: BTreeSet<Port>,
-    /// The Service's ports that are not granted yet and that a pod or a NodePort uses on the nodes, each with its user.
+    /// The requested ports that the Service has not been granted yet and that are in use on the nodes. Each maps to a description of the
+    /// pod or NodePort that uses it.
     pub occupied: BTreeMap<Port, String>,
-    /// `spec.loadBalancerIP`, or an address for each family from MetalLB's annotation.
+    /// The addresses that the Service asks for: its `spec.loadBalancerIP`, or one address for each IP family from MetalLB's annotation.
     pub requested: Vec<String>,
     pub selector: BTreeMap<String, String>,
-    /// With `externalTrafficPolicy: Local`, the nodes that have its ready endpoints.
+    /// The nodes that have ready endpoints of the Service. It is set only if the Service has `externalTrafficPolicy: Local`.
     pub local_nodes: Option<BTreeSet<String>>,
     /// The addresses that the Service currently has.
     pub current: Vec<IpAddr>,
@@ -55,7 +56,7 @@ impl NodeAddresses {
 pub(super) struct Supply {
     pub pool: Vec<RangeInclusive<IpAddr>>,
     pub nodes: BTreeMap<String, NodeAddresses>,
-    /// Addresses of any node, and of Services that other controllers serve: never taken from the pool.
+    /// The addresses of all nodes, and of the Services that other controllers serve. They are never assigned from the pool.
     pub in_use: BTreeSet<IpAddr>,
     /// Ports on which the nodes must stay reachable.
     pub reserved_ports: BTreeSet<Port>,
@@ -71,8 +72,8 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    /// Returns the places at which this assignment occupies ports. Each pool address is a place of its own, because it may be shared with
-    /// other Services.
+    /// Returns the scopes in which this assignment occupies ports: all nodes, one node's address, or pool addresses. Each pool address is a
+    /// separate scope, because it may be shared with other Services.
     fn places(&self) -> Vec<Place> {
         match self.place {
             Place::Pool(_) => self.addresses.iter().copied().map(Place::Pool).collect(),
@@ -94,7 +95,8 @@ impl Place {
         matches!(self, Self::Pool(_))
     }
 
-    /// Returns the pool address, or `None` for a place on the nodes. Places can overlap only if this is the same.
+    /// Returns the load balancer pool address of this scope, or `None` if the scope is one node or all nodes. Ports in two scopes can
+    /// conflict only if this method returns the same for both.
     fn pool_address(self) -> Option<IpAddr> {
         match self {
             Self::Pool(address) => Some(address),
@@ -208,20 +210,22 @@ struct Sharers<'a> {
     has_one_selector: bool,
 }
 
-/// The Services that use each port, with their places.
+/// The Services that use each port, each with the scope in which it uses the port: all nodes, one node's address, or one pool address.
 type PortUsers<'a> = BTreeMap<&'a Port, Vec<(&'a Request, Place)>>;
 type Addresses<'a> = Peekable<Box<dyn Iterator<Item = IpAddr> + 'a>>;
 
-/// The addresses and ports that earlier requests have taken. No method goes through all earlier requests, because a tenant can create
-/// thousands.
+/// The addresses and ports that were assigned to earlier load balancer requests. No method iterates over all earlier requests, because a
+/// tenant can create thousands.
 struct Taken<'a> {
     supply: &'a Supply,
     /// The addresses that are in some Service's status. They become free only after that status has changed.
     held: BTreeSet<IpAddr>,
     pool: BTreeMap<IpAddr, Sharers<'a>>,
-    /// The users of ports, by [`Place::pool_address`].
+    /// The Services that use each port, grouped by [`Place::pool_address`]: the pool address that they use it on, or `None` for the nodes'
+    /// addresses.
     ports: BTreeMap<Option<IpAddr>, PortUsers<'a>>,
-    /// For IPv4 and IPv6, the rest of the pool from the last address that was found free. No earlier address can become free.
+    /// For IPv4 and for IPv6, the pool addresses that remain to be searched, starting at the last one that was found free. No earlier
+    /// address can become free.
     unseen: [RefCell<Addresses<'a>>; 2],
 }
 
@@ -251,7 +255,8 @@ impl<'a> Taken<'a> {
         }
     }
 
-    /// Reserves the addresses of `to`, and those of `ports` that are free.
+    /// Reserves the addresses of the assignment `to` for a Service, and on them each of the `ports` that no other Service uses. Returns
+    /// `to` with the outcome for each port.
     fn take(
         &mut self,
         request: &'a Request,

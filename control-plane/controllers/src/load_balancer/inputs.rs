@@ -17,8 +17,8 @@ pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The annotation in which an agent lists the pool addresses that its Node announces. Agents also set `SERVED`.
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
-/// The TCP ports that no Service gets on the nodes: SSH, and the default ports of the store, of the service proxy's health checks and of
-/// metrics, which other machines may still use.
+/// The TCP ports that no LoadBalancer Service may use at the nodes' addresses: SSH, and the default ports of the store, of the service
+/// proxy's health checks and of the metrics endpoints. The defaults are always reserved, because other machines may still use them.
 const RESERVED_TCP_PORTS: [i32; 6] = [22, 2379, 2380, 10256, 10257, 10259];
 
 pub(super) fn port(protocol: Option<&str>, number: i32) -> Port {
@@ -33,7 +33,8 @@ pub(super) fn is_local(service: &Service) -> bool {
         == Some("Local")
 }
 
-/// Builds a Service's request. `slices` returns the Service's EndpointSlices, and is called only if they are needed.
+/// Builds the description of the addresses and ports that a LoadBalancer Service requests. `slices` returns the Service's EndpointSlices,
+/// and is called only if they are needed.
 pub(super) fn request(
     service: &Service,
     pool: &[RangeInclusive<IpAddr>],

@@ -11,7 +11,8 @@ use super::node_ports::on_change;
 use crate::context::Context;
 use crate::support::Meta;
 
-/// The index of MetalLB's bindings. It lists each under the empty key, and under `NAMESPACE/NAME` of its service accounts.
+/// The name of the informer index of MetalLB's ClusterRoleBindings. Each binding is indexed under the empty key, and under `NAMESPACE/NAME`
+/// for each of its service accounts.
 const INDEX: &str = "MetalLB";
 
 pub(super) struct MetalLb {
@@ -57,8 +58,8 @@ fn key(namespace: &str, account: &str) -> String {
     format!("{namespace}/{account}")
 }
 
-/// Returns the keys under which a ClusterRoleBinding is indexed if it belongs to MetalLB. Both its name and its labels are checked, because
-/// charts rename them, but hardly all at once.
+/// Returns the index keys of a ClusterRoleBinding that belongs to MetalLB, and no keys for any other binding. It looks for `metallb` in
+/// both the name and the labels, because Helm charts change these, but hardly all of them at once.
 fn keys(binding: &ClusterRoleBinding) -> Vec<String> {
     let labels = binding.labels().values().map(String::as_str);
     let mut names = labels.chain([binding.name()]);

@@ -1,4 +1,5 @@
-//! The annotations and labels of MetalLB and of k3s' ServiceLB: those that take effect, and warnings about the rest. Pure.
+//! Reads the annotations and labels of MetalLB and of k3s' ServiceLB. Some of them take effect, and the rest cause warnings. This module
+//! does no I/O.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -45,7 +46,7 @@ pub(super) fn is_selected_for_k3s(node: &Node) -> bool {
     node.labels().contains_key(K3S_ENABLED)
 }
 
-/// A message for each setting that has no effect on a Service.
+/// Returns a warning message for each MetalLB or k3s setting of the Service that has no effect in Xebec.
 pub(super) fn ignored(
     service: &Service,
     requests_address: bool,
@@ -85,7 +86,8 @@ pub(super) fn ignored(
     unused.chain(labels).collect()
 }
 
-/// Returns a warning for each address request of the Service that MetalLB would reject, and that `addresses` meet only in part.
+/// Returns a warning for each of the Service's address settings that MetalLB would reject and that Xebec fulfils only in part, such as
+/// `RequireDualStack` with only one IP family. `addresses` are the Service's load balancer addresses.
 pub(super) fn unmet(service: &Service, addresses: &[IpAddr]) -> Vec<String> {
     let Some(spec) = &service.spec else {
         return Vec::new();

@@ -14,11 +14,13 @@ use crate::support::{Meta, is_terminal};
 /// The name of the index, in both the pod and the Service informer, of the ports that an object uses on nodes.
 const INDEX: &str = "ports of nodes";
 
-/// The Services that use one port at their `externalIPs`, by address, and under `None` those at any node's address. Each list has up to
-/// two, of different namespaces, which suffices to find one outside any namespace.
+/// The Services that use one port, keyed by the address in their `externalIPs` at which they use it. The key `None` stands for the address
+/// of any node. Each list holds at most two Services, from different namespaces. That is enough to find a Service outside any given
+/// namespace.
 type ByAddress = BTreeMap<Option<String>, Vec<Arc<Service>>>;
 
-/// A cache for one reconciliation, so that the Services at a port are read once, and not once for each Service that wants the port.
+/// A cache of the Services that use each port at their external IPs. It lasts for one reconciliation, so that they are read once per port,
+/// and not once for each Service that wants the port.
 #[derive(Default)]
 pub(super) struct ExternalUsers(BTreeMap<Port, ByAddress>);
 
@@ -38,7 +40,8 @@ impl NodePorts {
         Self { pods, services }
     }
 
-    /// The pods with this host port, except the Service's own: ingress controllers often have both.
+    /// Returns the pods that use `port` as a host port, except those that the requesting Service selects. Those are no conflict, because
+    /// ingress controllers often have both a host port and a Service for the same port.
     pub fn pods(&self, request: &Request, port: &Port) -> Vec<Arc<Pod>> {
         let is_selected = |pod: &Pod| {
             request
@@ -53,7 +56,8 @@ impl NodePorts {
         pods
     }
 
-    /// Describes a pod or Service from which the requesting Service would take the port, if there is one.
+    /// Returns a description of a pod or another Service that already uses `port` and would lose it to the requesting Service, or `None` if
+    /// there is none.
     pub fn user(
         &self,
         request: &Request,
@@ -115,7 +119,7 @@ fn by_address(services: &[Arc<Service>], supply: &Supply) -> ByAddress {
     all
 }
 
-/// Calls `wake` when the keys of an object in an index change.
+/// Returns an informer callback that calls `wake` when the index keys of an object, as computed by `keys`, change.
 pub(super) fn on_change<K>(keys: fn(&K) -> Vec<String>, wake: impl Fn()) -> impl Fn(&Change<K>) {
     move |change| {
         let before = match change {
@@ -189,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_of_an_external_address_are_listed_for_two_namespaces() {
+    fn services_using_an_external_ip_are_recorded_for_at_most_two_namespaces() {
         let service = |namespace: &str| -> Arc<Service> {
             let service = json!({"metadata": {"namespace": namespace}, "spec": {"externalIPs": ["192.0.2.1"]}});
             Arc::new(serde_json::from_value(service).unwrap())

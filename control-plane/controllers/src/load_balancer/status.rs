@@ -1,7 +1,8 @@
-//! A Service's status as this controller writes it, and what the status says about who serves the Service. Pure.
+//! Builds the status of a LoadBalancer Service, and reads from an existing status which controller serves the Service. It does no I/O.
 //!
-//! The condition's message lists the addresses that this controller wrote, so any other addresses belong to another controller. The entry
-//! of the first address lists the ports that the Service was granted at all addresses. Nodes serve no other ports.
+//! The message of the condition `xebec.io/LoadBalancer` lists the addresses that this controller wrote, so any other addresses belong to
+//! another controller. The status entry of the first address lists the ports that the Service was granted, and that list holds for all its
+//! addresses. Nodes serve no other ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -35,7 +36,8 @@ pub(super) enum Owner {
     Us,
     /// Another party has removed this controller's addresses from the Service.
     Cleared,
-    /// This controller's addresses were removed too often, so it leaves the Service alone.
+    /// Something else has removed this controller's addresses from the Service's status too often, so the controller leaves the Service
+    /// alone.
     Contested,
 }
 
@@ -184,8 +186,8 @@ impl Desired {
         }
     }
 
-    /// Returns the Event's message. For node addresses it adds how to serve at further ones, because users of k3s expect more addresses
-    /// than those in the status.
+    /// Returns the message for the Service's Event. If the Service got the nodes' addresses, the message also explains how to serve it at
+    /// the nodes' other addresses, because users of k3s expect more addresses than those in the status.
     pub fn event_message(&self) -> String {
         match self.reason {
             "NodeAddresses" => format!(
@@ -202,7 +204,8 @@ impl Desired {
         Self::pending(CONTESTED, message.to_owned())
     }
 
-    /// Returns the desired status of a Service without a class, in a cluster where another controller serves `example`.
+    /// Returns the desired status of a Service without a `loadBalancerClass` that is left to another load balancer controller. `example` is
+    /// a Service that the other controller serves, and is named in the status message.
     pub fn left_to_other(example: &Service) -> Self {
         let message = format!(
             "left to the controller that serves Service {}/{}. Create this Service with spec.loadBalancerClass {CLASS} to have Xebec \
@@ -277,7 +280,7 @@ pub(super) fn release(service: &Service) -> Value {
     status
 }
 
-/// The command that removes another controller's addresses from a Service.
+/// Returns the kubectl command that removes the addresses that another load balancer controller left in the Service's status.
 pub(super) fn clear_command(service: &Service) -> String {
     let patch = json!({"status": {"loadBalancer": {"ingress": null}}});
     format!(

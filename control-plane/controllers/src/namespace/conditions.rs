@@ -1,4 +1,4 @@
-//! The status conditions of a terminating namespace, as upstream defines them. Pure.
+//! Computes the status conditions of a terminating namespace, as upstream defines them. It does no I/O.
 
 use std::collections::BTreeMap;
 

@@ -23,7 +23,7 @@ const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPres
 pub(super) struct Heartbeats {
     started: Timestamp,
     last: Mutex<HashMap<String, Timestamp>>,
-    /// The renewal time of each Lease when it was last seen.
+    /// The `renewTime` of each node's Lease when the Lease was last seen, by node name.
     leases: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -91,8 +91,8 @@ impl Heartbeats {
     }
 }
 
-/// Returns the heartbeat time in the node's Ready condition. A condition that was written on the node's behalf has the node's creation
-/// time, and is ignored.
+/// Returns the heartbeat time in the node's Ready condition. Returns `None` if that time equals the node's creation time, which marks a
+/// condition that a controller wrote on the node's behalf.
 pub(super) fn status_beat(node: &Node) -> Option<Timestamp> {
     let beat = condition(node, "Ready")?.last_heartbeat_time.as_ref()?.0;
     Some(beat).filter(|beat| *beat != node.created())
@@ -182,7 +182,8 @@ mod tests {
         }
     }
 
-    /// Returns the second at which a node counts as silent after the given heartbeats, with a grace period of 50 s.
+    /// Returns the time, in seconds, at which a node counts as unresponsive after the heartbeats that `hear` records. The grace period is
+    /// 50 s.
     fn noticed(hear: impl Fn(&Heartbeats)) -> i64 {
         let heartbeats = Heartbeats::new(at(0));
         hear(&heartbeats);
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_nodes_conditions_become_unknown() {
+    fn conditions_become_unknown_when_a_node_stops_sending_heartbeats() {
         let mut node = node(1);
         let status = silence(&node, at(200)).expect("a change");
         let text: Vec<_> = status

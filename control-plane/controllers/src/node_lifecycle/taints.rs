@@ -1,7 +1,7 @@
-//! The taints that a node's conditions call for. Pure.
+//! Computes the taints that a node should have according to its conditions. It does no I/O.
 //!
-//! NoSchedule follows the conditions at once. NoExecute, which evicts pods, is held back when most of a zone or all nodes are down, because
-//! the fault is then more likely in the network between the nodes and the masters.
+//! NoSchedule taints follow the conditions at once. NoExecute taints, which evict pods, are held back when most of a zone or all nodes are
+//! down, because the fault is then more likely in the network between the nodes and the masters.
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

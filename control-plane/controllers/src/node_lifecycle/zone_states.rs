@@ -24,10 +24,10 @@ pub(super) struct Zone {
 }
 
 impl Zone {
-    /// Returns the interval between the evictions of two nodes in this zone, or `None` while no pods are evicted.
+    /// Returns the interval between the evictions of two nodes in this zone, or `None` while evictions are suspended.
     ///
-    /// If most nodes of a zone are down, the fault is probably between them and the masters. If all are, the zone is lost, and its pods
-    /// move to other zones at the normal rate.
+    /// If most nodes of a zone are down, the fault is probably in the network between them and the masters, so evictions slow down or stop.
+    /// If all are down, the zone is considered lost, and its pods move to other zones at the normal rate.
     ///
     /// Upstream: `ComputeZoneState` and `setLimiterInZone`.
     pub(super) fn eviction_pause(self, options: &NodeLifecycleOptions) -> Option<Duration> {
@@ -89,7 +89,8 @@ impl ZoneStates {
         self.zones.get(name).copied().unwrap_or_default()
     }
 
-    /// Returns whether at least one node is counted and none of the counted nodes is up.
+    /// Returns whether all nodes are down, ignoring those that are excluded from the zone counts. Returns false if there are no other
+    /// nodes.
     pub(super) fn all_are_down(&self) -> bool {
         self.up == 0 && !self.zones.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Finds the expressions of a policy that fail type checking against the types that it matches. Pure.
+//! Finds the CEL expressions of a ValidatingAdmissionPolicy that fail type checking against the types that it matches. It does no I/O.
 
 use std::sync::Arc;
 

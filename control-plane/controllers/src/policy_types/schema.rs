@@ -18,7 +18,7 @@ const TYPE_KEYWORDS: [&str; 7] = [
     "x-kubernetes-preserve-unknown-fields",
 ];
 
-/// The schema of a kind; none where the document does not have it.
+/// Returns the schema of a kind from an OpenAPI document, or `None` if the document does not describe that kind.
 pub(super) fn of_kind(document: &Value, (group, version, kind): &TypeName) -> Option<Schema> {
     let all = document.pointer("/components/schemas")?.as_object()?;
     let name = json!({"group": group, "version": version, "kind": kind});

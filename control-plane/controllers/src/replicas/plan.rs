@@ -1,4 +1,4 @@
-//! The decisions about replicas: how many pods to create, which to delete, what the status says. Pure.
+//! Decides how many replica pods to create, which pods to delete, and what status to report. It does no I/O.
 
 use std::sync::Arc;
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn only_intermediate_replica_set_statuses_may_be_postponed() {
+    fn status_write_may_be_postponed_only_while_the_replica_set_is_scaling() {
         let status = |(replicas, available)| ReplicaSetStatus {
             replicas,
             available_replicas: nonzero(available),

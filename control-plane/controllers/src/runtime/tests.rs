@@ -1,4 +1,4 @@
-//! Every way in which a controller can break shows in the health check, and recovers by itself.
+//! Tests that each kind of controller failure shows in the health check, and that the controller recovers from it by itself.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;

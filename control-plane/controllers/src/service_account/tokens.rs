@@ -100,8 +100,8 @@ impl Tokens {
         }
     }
 
-    /// Returns the token's service account, if that is still the account for which the token was created. An account that the informer does
-    /// not show may be new.
+    /// Returns the service account of a token Secret, if it is still the account for which the token was created. If the informer does not
+    /// have the account, it is read from the API, because it may have just been created.
     async fn account(&self, secret: &Secret, name: &str) -> Outcome<Option<Arc<ServiceAccount>>> {
         let is_same = |account: &Arc<ServiceAccount>| is_token_of(secret, account);
         let known = self
@@ -160,8 +160,8 @@ impl Tokens {
         }
     }
 
-    /// Removes the deleted Secret with this key from its account, even if a new Secret has taken its name. The cleaner of unused tokens
-    /// would take a listed Secret for a generated one.
+    /// Removes the deleted Secret with this key from its ServiceAccount's list of Secrets, even if a new Secret has taken its name.
+    /// Otherwise the cleaner of unused tokens would mistake the new Secret for a generated token, because it is listed.
     async fn unlist_deleted(&self, key: &ObjectKey) -> Outcome {
         let Some(secret) = self.deleted.lock().remove(key) else {
             return Ok(());
@@ -206,7 +206,8 @@ fn without_token(account: &ServiceAccount, secret: &Secret) -> Option<ServiceAcc
     Some(changed)
 }
 
-/// Returns the Secret with the cluster's CA and its namespace filled in, or `None` if it already has both and a token.
+/// Returns a copy of the token Secret with the cluster's CA certificate and the Secret's namespace added to its data. Returns `None` if its
+/// data already has both of them and a token.
 fn with_surroundings(secret: &Secret, root_ca: &str) -> Option<Secret> {
     let held = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_secret_keeps_its_own_namespace_and_gets_what_it_lacks() {
+    fn token_secret_gets_a_missing_ca_and_namespace_but_keeps_a_custom_namespace_value() {
         // Each row has the CA, the namespace and the token of a Secret, and the namespace that is written.
         for (held, expect) in [
             (["CA", "ns", "t"], None),
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_token_is_removed_only_from_its_own_account() {
+    fn a_deleted_token_secret_is_unlisted_only_from_the_service_account_that_owns_it() {
         let account = json!({"metadata": {"name": "ci", "uid": "u"}, "secrets": [{"name": "token"}, {"name": "other"}]});
         let account: ServiceAccount = serde_json::from_value(account).expect("an account");
         for (name, owner, uid, is_removed) in [

@@ -1,4 +1,4 @@
-//! Distributes endpoints over slices with as few writes as possible. Pure.
+//! Distributes endpoints over slices with as few writes as possible. It does no I/O.
 //!
 //! An endpoint stays in its slice as long as it is wanted. New endpoints go first into slices that are written anyway, then into a slice
 //! with room, and only then into new slices.
@@ -10,7 +10,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 /// The maximum number of endpoints per slice of a Service with a selector.
 pub(super) const MAX_ENDPOINTS: usize = 100;
 
-/// An endpoint that has to be in some slice of its address family and ports.
+/// An endpoint that must appear in one of the Service's EndpointSlices, together with the address type and the ports that such a slice must
+/// have.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Desired {
     pub(super) address_type: String,
@@ -33,7 +34,7 @@ struct Group {
 }
 
 /// Distributes the `desired` endpoints over the `existing` slices and new ones, with up to `limit` endpoints per slice. `template` is an
-/// empty slice of the Service. Every slice's metadata must agree with it, including its annotations if it has a map of them.
+/// empty slice of the Service, whose metadata every slice gets. Annotations are taken from it only if its `annotations` field is set.
 pub(super) fn allocate(
     template: &EndpointSlice,
     address_types: &[String],
@@ -62,7 +63,8 @@ pub(super) fn allocate(
     actions
 }
 
-/// Turns a creation and a deletion into one update, as upstream does. A slice keeps its address type and its owner.
+/// Replaces each planned pair of an EndpointSlice creation and a deletion by one update of the existing slice, as upstream does. The two
+/// slices must have the same address type and the same owner.
 fn recycle(actions: &mut Actions) {
     for mut new in std::mem::take(&mut actions.create) {
         let suits = |old: &EndpointSlice| {
@@ -223,7 +225,7 @@ fn identity(endpoint: &Endpoint) -> (Option<&str>, &[String]) {
     )
 }
 
-/// The slice with the template's labels, annotations and owner; none if it has them.
+/// Returns a copy of `slice` with the labels, annotations and owner references of `template`, or `None` if the slice already has them.
 fn corrected(template: &EndpointSlice, slice: &EndpointSlice) -> Option<EndpointSlice> {
     let (wanted, mut metadata) = (&template.metadata, slice.metadata.clone());
     metadata.labels = wanted.labels.clone();

@@ -79,7 +79,8 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Summaries<PodSummary>,
     endpoints: Informer<Endpoints>,
-    /// The resourceVersion that the last update replaced, until the informer shows another.
+    /// For each Endpoints object, the resourceVersion that the controller's last update replaced. An entry is kept until the informer shows
+    /// a different resourceVersion.
     replaced: Mutex<HashMap<ObjectKey, String>>,
     trigger_times: TriggerTimes,
 }
@@ -244,7 +245,7 @@ fn shorten(lists: Vec<&mut Option<Vec<EndpointAddress>>>, limit: usize) -> usize
 /// The sort key of an address: its IP, then its pod.
 type AddressKey = (String, String);
 
-/// The pods' addresses, grouped so that ports with the same addresses share a subset.
+/// Builds the Endpoints subsets from the pods' addresses. Ports that have the same addresses share a subset.
 fn subsets(service: &Service, pods: &[Arc<PodSummary>]) -> Vec<EndpointSubset> {
     let publish = publishes_not_ready(service);
     let mut by_key: BTreeMap<AddressKey, EndpointAddress> = BTreeMap::new();
@@ -316,7 +317,8 @@ fn endpoint_ports(service: &Service, pod: &PodSummary) -> Vec<Option<EndpointPor
     .collect()
 }
 
-/// The pod's address of the service's first family.
+/// Returns the Endpoints address for a pod, using the pod's IP in the Service's primary IP family. Returns `None` if the pod has no such
+/// IP.
 fn address(service: &Service, pod: &PodSummary) -> Option<EndpointAddress> {
     let spec = service.spec.as_ref()?;
     let family = spec
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_subsets_lose_addresses_in_proportion() {
+    fn truncation_removes_addresses_from_each_subset_in_proportion_to_its_size() {
         // The numbers of ready and of other addresses in each subset.
         let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
             let list = |length| Some(vec![EndpointAddress::default(); length]);

@@ -1,4 +1,4 @@
-//! The EndpointSlices of one controller: finds those of a Service by their labels, and writes them.
+//! Finds and writes the EndpointSlices that one controller manages. The slices of a Service are found by their labels.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub(super) struct ManagedSlices {
     expectations: Arc<Expectations>,
 }
 
-/// The manager and the Service that the slice's labels name.
+/// Returns the manager of an EndpointSlice and the key of its Service, both from the slice's labels. Returns `None` if either label is
+/// missing.
 fn labelled(slice: &EndpointSlice) -> Option<(&str, ObjectKey)> {
     let labels = slice.labels();
     let service = ObjectKey::new(slice.namespace(), labels.get(SERVICE_NAME)?);
@@ -32,7 +33,8 @@ fn labelled(slice: &EndpointSlice) -> Option<(&str, ObjectKey)> {
 }
 
 impl ManagedSlices {
-    /// Creates the accessor, and queues a slice's Service whenever the slice changes. `O` is the kind that owns the slices.
+    /// Creates the accessor for the EndpointSlices that `manager` manages, and queues a slice's Service whenever the slice changes. `O` is
+    /// the kind that owns the slices.
     pub(super) fn new<O: Kind>(context: &Context, queue: &Batcher, manager: &'static str) -> Self {
         let expectations = Arc::new(Expectations::default());
         // Slices are never adopted.

@@ -49,12 +49,14 @@ static TOTALS: [GaugeVec<0>; 3] = [
     ),
 ];
 
-/// Each Service's share of the [`TOTALS`] metrics, which return to zero when the leadership term ends.
+/// The amounts that each Service contributes to the [`TOTALS`] metrics. Those metrics return to zero when this master's term as leader
+/// ends.
 #[derive(Default)]
 pub(super) struct SliceMetrics(Mutex<HashMap<ObjectKey, [usize; 3]>>);
 
 impl SliceMetrics {
-    /// Updates the metrics for one sync of a Service. Each write of a slice causes another sync, which sees that slice among `existing`.
+    /// Updates the EndpointSlice metrics for one sync of a Service, from its `desired` endpoints and its `existing` slices. A slice that
+    /// this sync writes is counted in the next sync, which the write triggers.
     pub(super) fn sync(
         &self,
         service: &ObjectKey,

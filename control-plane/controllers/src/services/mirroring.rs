@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_two_subsets_is_mirrored_once() {
+    fn address_that_is_in_two_subsets_is_mirrored_once() {
         let (a, b) = (
             serde_json::json!({"ip": "192.0.2.1"}),
             serde_json::json!({"ip": "192.0.2.2"}),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_follow_the_metadata_of_their_endpoints() {
+    fn mirrored_slices_are_updated_when_the_annotations_of_their_endpoints_change() {
         let annotated = |value: &str| json!({"annotations": {"a": value}});
         let existing = plan(&endpoints(annotated("old"), 1, 0), Vec::new())
             .0

@@ -169,7 +169,7 @@ fn plan(service: &Service, desired: Vec<Desired>, existing: Vec<EndpointSlice>) 
     actions
 }
 
-/// A slice of this service, still without endpoints.
+/// Returns a new EndpointSlice for the Service, with its metadata filled in but without endpoints.
 fn template(service: &Service) -> EndpointSlice {
     let mut labels: BTreeMap<String, String> = service.labels().clone();
     labels.remove(HEADLESS);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_handle_a_service_that_is_being_deleted_or_was_recreated() {
+    fn service_updates_only_its_own_endpoint_slices_that_are_not_terminating() {
         let service = |uid: &str, deleted: Option<&str>| -> Service {
             let metadata = json!({"name": "web", "uid": uid, "deletionTimestamp": deleted});
             let service = json!({"metadata": metadata, "spec": {"ipFamilies": ["IPv4"]}});

@@ -48,7 +48,8 @@ pub(super) fn is_auto(service: &Service) -> bool {
     mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
 }
 
-/// Queues the Services with hints when the CPUs of a zone change.
+/// Registers a Node event handler that queues the Services with automatic topology hints whenever the CPU capacity of a zone may have
+/// changed.
 pub(super) fn route_nodes(context: &Context, queue: &Queue) {
     let (services, queue) = (context.informer::<Service>(), queue.clone());
     const AUTO: &str = "with topology hints";
@@ -113,8 +114,9 @@ pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> R
     Ok(())
 }
 
-/// Returns the zone that each endpoint serves, given the zone that it is in (`homes`). An endpoint serves another zone only if that zone
-/// lacks, or its own has in excess, at least a whole endpoint.
+/// Returns the zone that each endpoint should serve. `cpus` has the CPUs of each zone, and `homes` the zone that each endpoint is in. An
+/// endpoint serves another zone only if that zone is short of its share by at least a whole endpoint, or if the endpoint's own zone exceeds
+/// its share by at least a whole endpoint.
 fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<String>, NoHints> {
     let (total, count) = (cpus.values().sum::<i128>(), homes.len() as i128);
     match cpus.len() {

@@ -1,5 +1,5 @@
-//! The annotation with the time of the change that triggered an update of endpoints. Service proxies use it to measure how long changes
-//! take to reach them.
+//! Computes the annotation `endpoints.kubernetes.io/last-change-trigger-time`, which holds the time of the change that caused an update of
+//! endpoints. Service proxies use it to measure how long changes take to reach them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use crate::support::{Meta, PodSummary};
 
 pub(super) const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// When a Service was created, and when each of its pods last became ready or not, by name.
+/// A Service's creation time, and the time at which the readiness of each of its pods last changed, keyed by the pod's namespace and name.
 type Times = (Timestamp, HashMap<Arc<ObjectKey>, Timestamp>);
 
-/// The times of each Service, as they were at its last reconciliation.
+/// For each Service, its creation time and the times at which its pods last changed readiness, as of its last reconciliation. They
+/// determine the annotation `last-change-trigger-time`.
 #[derive(Default)]
 pub(super) struct TriggerTimes(Mutex<HashMap<ObjectKey, Times>>);
 

@@ -82,7 +82,8 @@ pub(super) fn goes_with_former_pod(
     deletes(set).1 && former.next().is_some()
 }
 
-/// Returns whether the reference names the object, but refers to an earlier object of that name.
+/// Returns whether the owner reference has the kind and name of `object` but another UID, so that it refers to an earlier object of that
+/// name.
 fn is_former<K: Kind>(owner: &OwnerReference, object: &K) -> bool {
     owner.api_version == K::API_VERSION
         && owner.kind == K::KIND
@@ -161,7 +162,8 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": "db-0", "uid": "pod"}})).expect("a pod")
     }
 
-    /// A claim with an owner `KIND NAME UID`, or `KIND NAME UID plain` if that does not control it.
+    /// Returns a claim with one owner reference. `owner` has the form `KIND NAME UID` for a controller, or `KIND NAME UID plain` for an
+    /// owner that is not the controller.
     fn claim(owner: &str) -> PersistentVolumeClaim {
         let parts: Vec<&str> = owner.split(' ').collect();
         let version = if parts[0] == "Pod" { "v1" } else { "apps/v1" };
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_retention_policy_decides_who_owns_a_claim() {
+    fn claim_retention_policy_decides_whether_the_stateful_set_or_the_pod_owns_a_claim() {
         let check =
             |deleted: &str, scaled: &str, condemned, before: &str, expect: Option<&[&str]>| {
                 let changed = with_owner(&set(deleted, scaled), &pod(), &claim(before), condemned);

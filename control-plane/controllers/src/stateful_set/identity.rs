@@ -9,7 +9,7 @@ use crate::support::{Meta, owner_reference, pod_from_template};
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The ordinal in the pod's name; none if the name is not one of this set.
+/// Returns the ordinal in the pod's name, or `None` if the name does not have the form `SET-ORDINAL` for this StatefulSet.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let digits = pod.name().strip_prefix(set.name())?.strip_prefix('-')?;
     digits
@@ -37,7 +37,8 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i3
     pod
 }
 
-/// Sets the pod's name and index labels. The rest of a pod's identity cannot be changed once the pod exists.
+/// Sets the labels that hold the pod's name and its ordinal index. The rest of a StatefulSet pod's identity cannot be changed once the pod
+/// exists.
 pub(super) fn label(pod: &mut Pod, ordinal: i32) {
     let name = pod.name().to_owned();
     let labels = pod.metadata.labels.get_or_insert_default();

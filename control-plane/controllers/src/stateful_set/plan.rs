@@ -1,4 +1,4 @@
-//! Plans the next steps of a stateful set, and computes its status. Pure.
+//! Plans the next steps of a stateful set, and computes its status. It does no I/O.
 //!
 //! Ordered sets take one step at a time: a pod is created only when all pods before it are ready, and deleted only when all pods are ready.
 //! Parallel sets create and delete all at once. Updates proceed one by one (or by `maxUnavailable`) from the highest ordinal.
@@ -21,7 +21,8 @@ use crate::support::{
     BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value, since,
 };
 
-/// A stateful set's current revision, which its pods had, and its update revision, which they are to get.
+/// A StatefulSet's two ControllerRevisions: the current one, which its pods had before the update, and the update revision, which they are
+/// being updated to.
 pub(super) struct Revisions {
     pub(super) current: Arc<ControllerRevision>,
     pub(super) update: Arc<ControllerRevision>,
@@ -162,7 +163,8 @@ impl Planner<'_> {
             && !pod.is_deleting()
     }
 
-    /// Creates and repairs the pods that should exist. Returns whether later steps must wait for that.
+    /// Plans the creation and repair of the StatefulSet's pods with the ordinals in `range`. Returns whether the rest of the plan must wait
+    /// until that is done.
     fn members(&mut self, members: &[Option<Arc<Pod>>], range: std::ops::Range<i32>) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         for (member, ordinal) in members.iter().zip(range) {
@@ -243,7 +245,8 @@ impl Planner<'_> {
         false
     }
 
-    /// Deletes the highest pod of another revision above the partition, once all pods above it are available.
+    /// Plans the next step of a rolling update. Among the pods with an ordinal of at least `partition`, it deletes the highest one that is
+    /// not at the revision `update`, once all pods with higher ordinals are available.
     fn update_one(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str) {
         for member in members.iter().skip(partition).rev() {
             match member.as_ref().filter(|pod| !is_terminal(pod)) {
@@ -282,8 +285,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns whether an action goes ahead after a pod could not be created. A parallel set still scales down, which may free the quota that
-/// the creation lacks.
+/// Returns whether `action` is still performed after a pod could not be created. A StatefulSet with the `Parallel` policy still scales
+/// down, which may free the quota that the creation needs.
 pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> bool {
     let first = first_ordinal(set);
     let range = first..first.saturating_add(replicas(set));
@@ -295,8 +298,9 @@ pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> boo
     scales_down && is_parallel(set) && since(KubernetesVersion::V1_37)
 }
 
-/// Computes the set's status. `deleted` has the UIDs of the pods that were just deleted, which count as terminating. They may be gone
-/// before the next reconciliation, and without `rollingUpdate` the number of current replicas decides which revision replaces them.
+/// Computes the StatefulSet's status. `deleted` has the UIDs of the pods that were just deleted, which already count as terminating. This
+/// matters because they may be gone before the next reconciliation, and because, in a set without `rollingUpdate`, the status's number of
+/// current replicas decides from which revision they are recreated.
 pub(super) fn status(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -402,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn ordered_sets_take_one_step_at_a_time() {
+    fn ordered_stateful_set_creates_or_deletes_one_pod_at_a_time() {
         let set = |replicas| set(replicas, "OrderedReady", json!({"partition": 0}));
         check(&set(3), &[], "+0new");
         check(&set(3), &["0:new:unready"], "");
@@ -427,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn parallel_sets_take_all_steps_at_once() {
+    fn parallel_stateful_set_creates_and_deletes_pods_without_waiting_for_readiness() {
         let set = |replicas| set(replicas, "Parallel", json!({"partition": 0}));
         check(&set(3), &["1:new:unready"], "+0new +2new");
         check(
@@ -465,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn the_update_of_a_parallel_set_waits_only_for_higher_ordinals() {
+    fn a_parallel_stateful_set_updates_a_pod_without_waiting_for_pods_with_lower_ordinals() {
         let set = set(2, "Parallel", json!({"partition": 0}));
         let table: [(&[&str], &str); 7] = [
             (&["0:old:ready", "1:old:ready", "2:old:deleting"], "-1"),
@@ -482,14 +486,14 @@ mod tests {
     }
 
     #[test]
-    fn the_claims_of_all_surplus_pods_get_their_owners_first() {
+    fn claim_owners_of_all_surplus_pods_are_updated_before_a_pod_is_deleted() {
         let mut set = set(0, "OrderedReady", json!({"partition": 0}));
         set.spec.volume_claim_templates = Some(vec![Default::default()]);
         check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
     }
 
     #[test]
-    fn the_status_follows_the_rollout() {
+    fn status_counts_current_and_updated_replicas_during_a_rollout() {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
@@ -528,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_disappears_immediately_is_replaced_by_an_updated_one() {
+    fn pod_that_is_gone_right_after_its_deletion_for_an_update_is_recreated_at_the_new_revision() {
         let mut set = set(2, "OrderedReady", json!(null));
         let pods = [pod("0:old:ready"), pod("1:old:ready")];
         let deleted = HashSet::from(["db-1".to_owned()]);
@@ -539,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn max_unavailable_counts_all_pods_but_does_not_protect_broken_ones() {
+    fn max_unavailable_counts_all_unavailable_pods_but_never_delays_replacing_unready_ones() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
         check(

@@ -32,7 +32,8 @@ pub(super) async fn mark_finished(
     patch_status(client, name, |crd| finished(crd, has_succeeded, now)).await
 }
 
-/// Merges a status into the CRD, unless the CRD changes meanwhile. A built-in resource has no CRD, and needs nothing.
+/// Patches the status of the CRD `name` with the value that `status` computes from the CRD. The patch fails if the CRD changes in the
+/// meantime. It does nothing if there is no such CRD, as for a built-in resource.
 async fn patch_status(
     client: &Client,
     name: &str,
@@ -75,8 +76,8 @@ fn with_condition(crd: &Value, holds: bool, why: (&str, &str), now: Timestamp) -
     json!({"conditions": Vec::from_iter(others.chain([&own]))})
 }
 
-/// Returns the status after a migration. Old versions leave `storedVersions` only if the migration has succeeded and the CRD has not
-/// changed since it began: otherwise some objects may still be stored in them.
+/// Returns a CRD's status after a storage migration has ended. Old versions are removed from `storedVersions` only if the migration has
+/// succeeded and the CRD has not changed since it began. Otherwise some objects may still be stored in those versions.
 fn finished(crd: &Value, has_succeeded: bool, now: Timestamp) -> Value {
     if !has_succeeded {
         return with_condition(

@@ -1,4 +1,4 @@
-//! The conditions of a StorageVersionMigration, and the choice of the migration that runs next. Pure.
+//! Computes the conditions of a StorageVersionMigration, and chooses the migration that runs next. It does no I/O.
 
 use api_client::ObjectKey;
 use api_machinery::Status;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Meta, Selector, controller_of, owner_reference};
 use crate::error::{Error, Outcome};
 
-/// The ownership decision about one object.
+/// A controller's decision whether to keep, adopt, release or ignore one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
     /// The object already belongs to the owner.
@@ -24,7 +24,7 @@ enum Claim {
 }
 
 impl Claim {
-    /// Decides about `object` from the point of view of `owner`. `matches` is the selector's verdict.
+    /// Decides whether `owner` keeps, adopts, releases or ignores `object`. `matches` says whether the owner's selector matches the object.
     fn decide(owner: &impl Meta, object: &impl Meta, matches: bool) -> Self {
         match controller_of(object) {
             // Anybody can write an owner reference, but it counts only within a namespace.

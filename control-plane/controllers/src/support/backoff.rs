@@ -26,7 +26,8 @@ impl<K: Eq + Hash> Backoff<K> {
         }
     }
 
-    /// Returns the key's remaining backoff. `None` means that the key may be processed now, and its next backoff is then longer.
+    /// Returns how long the key must still wait, or `None` if it may be processed now. Returning `None` also starts the key's next, longer
+    /// backoff.
     pub(crate) fn next(&self, key: K) -> Option<Duration> {
         let now = Instant::now();
         let mut keys = self.keys.lock();

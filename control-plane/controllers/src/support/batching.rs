@@ -1,4 +1,5 @@
-//! Folds many changes into one write while many pods change. In a quiet cluster nothing waits.
+//! Batches a controller's reactions to many changes into one write while the rate of pod changes is high. While that rate is low, nothing
+//! is delayed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,14 +12,15 @@ use tokio::time::Instant;
 
 use crate::context::{Context, Queue};
 
-/// Batch period of work that the next step of a rollout waits for.
+/// The batching period for controllers whose work must be done before a rollout can take its next step.
 pub(crate) const SHORT_BATCH: Duration = Duration::from_millis(100);
-/// Batch period of other work, as upstream's for Jobs.
+/// The longer of the two periods over which a controller batches changes before it syncs. It equals upstream's batch period for Jobs.
 pub(crate) const LONG_BATCH: Duration = Duration::from_secs(1);
-/// How long a status that is about to change again may stay unwritten.
+/// How long a controller may postpone writing a status that it expects to change again soon.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
 
-/// The rate of pod changes per second up to which a cluster counts as quiet. The next constant is the allowed burst.
+/// The rate of pod changes per second up to which a cluster counts as quiet, so that writes are not batched. `QUIET_BURST` is the allowed
+/// burst.
 const QUIET_RATE: f64 = 100.0;
 const QUIET_BURST: f64 = 200.0;
 
@@ -77,7 +79,8 @@ impl Batcher {
         self.queue.add_batched(key, self.churn.scale(self.period));
     }
 
-    /// Returns whether the key's status write is postponed, which requires `may_wait`. A postponed key is requeued.
+    /// Returns whether the status write for `key` should be postponed, and if so requeues the key for the time when the write is due. A
+    /// write is never postponed if `may_wait` is false.
     pub(crate) fn postpones(&self, key: &ObjectKey, may_wait: bool) -> bool {
         let (now, delay) = (Instant::now(), self.churn.scale(STATUS_DELAY));
         let postpones = may_wait && !delay.is_zero() && {
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_busy_cluster_batches_and_its_statuses_are_still_written() {
+    async fn reconciliations_are_batched_only_in_a_busy_cluster_and_statuses_are_still_written() {
         assert_eq!(work(500).await, (500, 500));
         let (reconciled, written) = work(5000).await;
         assert!(
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_postponed_status_is_written_although_an_earlier_timer_replaced_its_own() {
+    async fn a_postponed_status_write_is_requeued_when_its_key_is_dequeued_before_it_is_due() {
         let batcher = Batcher {
             queue: Queue::new(),
             churn: Churn::new(),

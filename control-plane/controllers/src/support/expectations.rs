@@ -21,12 +21,12 @@ struct Expected {
     since: Instant,
 }
 
-/// Expectations per key of an owner.
+/// The creations and deletions that a controller has requested but not yet observed, by the key of the owning object.
 #[derive(Default)]
 pub(crate) struct Expectations(Mutex<HashMap<ObjectKey, Expected>>);
 
 impl Expectations {
-    /// Records that `count` creations are expected. Call it before the first of them.
+    /// Records that the owner `key` expects `count` more objects to be created. Call it before the first of these objects is created.
     pub(crate) fn expect_creations(&self, key: &ObjectKey, count: usize) {
         self.change(key, |expected| expected.creations += count);
     }

@@ -3,8 +3,8 @@
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-/// Runs the calls concurrently, but lets all other tasks run before each one starts. A call does the API server's work in the calling
-/// task, so with `join_all` alone every step of another controller would wait for all of them.
+/// Runs the API calls concurrently, but yields to all other tasks before each call starts. A call does the API server's work in the calling
+/// task. With a plain `join_all`, every step of another controller would therefore have to wait for all of the calls.
 pub(crate) async fn join_all_fairly<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
     let turn = Mutex::new(());
     let mut waiting = Vec::new();
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_overlap_and_other_tasks_run_between_their_starts() {
+    async fn joined_calls_run_concurrently_and_other_tasks_run_between_their_starts() {
         static STEPS: AtomicUsize = AtomicUsize::new(0);
         tokio::spawn(async {
             loop {

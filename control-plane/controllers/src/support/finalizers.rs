@@ -5,7 +5,8 @@ use api_client::{Client, Kind, is_not_found};
 use super::Meta;
 use crate::error::Outcome;
 
-/// Adds or removes a finalizer, according to `wanted`. An object that is already in that state, or is deleted, is left alone.
+/// Adds the finalizer if `wanted` is true, and removes it otherwise. Does nothing if the object is already in that state or no longer
+/// exists.
 pub(crate) async fn set_finalizer<K: Kind>(
     client: &Client,
     object: &K,

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// Letters and digits that cannot form words or be mistaken for one another.
 const SAFE_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A label-safe hash of a value and of the number of collisions met so far.
+/// Returns a hash of `value` and `collision_count`, encoded so that it is a valid label value.
 pub(crate) fn computed_hash<T: Serialize>(value: &T, collision_count: Option<i32>) -> String {
     let mut hash = Fnv::new();
     // Serializing plain data into memory cannot fail.
@@ -16,7 +16,8 @@ pub(crate) fn computed_hash<T: Serialize>(value: &T, collision_count: Option<i32
     safe_encode(&hash.0.to_string())
 }
 
-/// A label-safe hash of bytes (FNV-1, 32 bit), as upstream names the revisions of StatefulSets.
+/// Returns a hash of `bytes` (FNV-1, 32 bit) that is valid as a label value. Upstream uses the same hash in the names of StatefulSet
+/// revisions.
 pub(crate) fn hash_of_bytes(bytes: &[u8]) -> String {
     let hash = bytes.iter().fold(OFFSET, |hash, byte| {
         hash.wrapping_mul(PRIME) ^ u32::from(*byte)
@@ -24,7 +25,7 @@ pub(crate) fn hash_of_bytes(bytes: &[u8]) -> String {
     safe_encode(&hash.to_string())
 }
 
-/// Replaces every character by one of the safe alphabet.
+/// Maps each byte of `text` to a character of `SAFE_ALPHABET`.
 fn safe_encode(text: &str) -> String {
     text.bytes()
         .map(|byte| SAFE_ALPHABET[usize::from(byte) % SAFE_ALPHABET.len()] as char)

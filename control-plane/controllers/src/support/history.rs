@@ -21,7 +21,7 @@ use crate::error::{Error, Outcome};
 
 /// The label on pods that names the revision from which they were created. A DaemonSet's revisions have it too.
 pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
-/// Longest prefix of a revision's name.
+/// The maximum number of characters of the owner's name that are used as the prefix of a ControllerRevision's name.
 const NAME_PREFIX_LIMIT: usize = 223;
 
 /// The naming scheme of a kind's revisions: the hash function, and the label that holds the hash.
@@ -40,14 +40,15 @@ pub(crate) const STATEFUL_SET: Naming = Naming {
     },
 };
 
-/// The naming of DaemonSet revisions. Upstream hashes the template as Go prints it from memory, which cannot be reproduced, so these hashes
-/// differ from upstream's.
+/// The label and hash function that name a DaemonSet's ControllerRevisions. These hashes differ from upstream's, because upstream hashes
+/// Go's printout of the template's in-memory form, which cannot be reproduced.
 pub(crate) const DAEMON_SET: Naming = Naming {
     label: REVISION_HASH,
     hash: |template, _, collisions| computed_hash(template, collisions),
 };
 
-/// The template as a revision keeps it: a patch of the owner that puts the template back, its keys in order.
+/// Returns the `data` of the ControllerRevision for a pod template: a patch that restores the template in the owning workload. Its keys are
+/// sorted.
 pub(crate) fn revision_data(template: &PodTemplateSpec) -> Value {
     let mut template = json!(template);
     template["$patch"] = json!("replace");
@@ -56,7 +57,8 @@ pub(crate) fn revision_data(template: &PodTemplateSpec) -> Value {
     data
 }
 
-/// All revisions of `owner`, oldest first. Those that a former owner of the same pods left behind are adopted.
+/// Returns all ControllerRevisions of `owner`, oldest first. Orphaned revisions that match `selector`, which a former owner of the same
+/// pods left behind, are adopted and included.
 pub(crate) async fn revisions_of<O: Kind>(
     client: &Client,
     revisions: &Informer<ControllerRevision>,
@@ -74,13 +76,15 @@ pub(crate) async fn revisions_of<O: Kind>(
     Ok(all)
 }
 
-/// The revision of the owner's current template, or a hash collision, after which the owner's collision count must be raised first.
+/// The result of looking up the ControllerRevision of an owner's current template. It is either that revision or a hash collision. After a
+/// collision, the owner's collision count must be raised before the next attempt.
 pub(crate) enum Current {
     Revision(Arc<ControllerRevision>),
     Collision,
 }
 
-/// Finds or creates the revision for `template`. An existing revision that is not the newest is made the newest (an undo).
+/// Finds or creates the ControllerRevision for `template`. If a matching revision exists but is not the newest, as after `kubectl rollout
+/// undo`, it is given the highest revision number.
 pub(crate) async fn ensure_current<O: Kind>(
     client: &Client,
     owner: &O,
@@ -152,7 +156,7 @@ fn new_revision<O: Kind>(
     }
 }
 
-/// The hash by which pods name the revision.
+/// Returns the hash by which the labels of pods refer to this ControllerRevision: the value of its hash label, or else its name.
 pub(crate) fn revision_hash(revision: &ControllerRevision) -> &str {
     revision
         .labels()
@@ -187,7 +191,7 @@ pub(crate) async fn truncate_history(
     Ok(())
 }
 
-/// The template that a revision remembers.
+/// Returns the pod template that is stored in a ControllerRevision.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0.get("spec")?.get("template")?.clone();
     template.as_object_mut()?.shift_remove("$patch");
@@ -201,7 +205,7 @@ mod tests {
     use k8s_openapi::api::apps::v1::DaemonSet;
 
     #[test]
-    fn a_revision_remembers_the_template() {
+    fn controller_revision_stores_the_pod_template_and_is_named_after_its_hash() {
         let set: DaemonSet = serde_json::from_value(json!({
             "metadata": {"name": "logs", "namespace": "ns", "uid": "u"},
             "spec": {"selector": {}, "template": {"metadata": {"labels": {"a": "b"}},

@@ -1,4 +1,4 @@
-//! Label selectors as they stand in workload specs, ready for matching.
+//! Validates the label selectors of workload specs, and matches them against labels.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Short access to an object's metadata, and owner references.
+//! Convenience accessors for an object's metadata, and helpers for owner references.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! A node's taints. Pure.
+//! Reads a node's taints and matches them against tolerations. It does no I/O.
 
 use corev1_helpers::tolerates_any;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};

@@ -95,8 +95,8 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
 /// The maximum number of concurrent creations for one owner.
 const BATCH_LIMIT: usize = 32;
 
-/// Calls `create` `count` times in batches that double while all succeed: a mistake shows after one attempt, not after
-/// hundreds. Returns how many succeeded and the first failure.
+/// Calls `create` `count` times, in batches that double in size as long as all calls succeed. A mistake thus shows after one attempt, and
+/// not after hundreds. Returns the number of successful calls and the first failure.
 pub(crate) async fn slow_start<F, T>(count: usize, create: F) -> (usize, Option<Status>)
 where
     F: Fn(usize) -> T,

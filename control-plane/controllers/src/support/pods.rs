@@ -1,4 +1,4 @@
-//! Questions about pods that several controllers ask, and the order in which surplus pods are deleted.
+//! Accessors and predicates for pods that several controllers share, and the order in which surplus pods are deleted.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -106,7 +106,8 @@ pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
     Readiness::of(pod).is_available(min_ready_seconds, now)
 }
 
-/// When the next of `pods` will become available by the passing of time alone.
+/// Returns the time until the next of `pods` becomes available because it has been ready for `min_ready_seconds`. Returns `None` if no pod
+/// is waiting for that.
 pub(crate) fn next_availability(
     pods: impl IntoIterator<Item = impl Into<Readiness>>,
     min_ready_seconds: i32,
@@ -184,7 +185,8 @@ fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use
     )
 }
 
-/// Returns the order of magnitude of an age, so that the choice among pods of about the same age is spread out.
+/// Returns the base-2 logarithm of the time from `since` to `now`, rounded down. Pods of about the same age then rank equally, which
+/// spreads out the choice among them.
 fn logarithmic_age(since: Timestamp, now: Timestamp) -> i64 {
     match now.duration_since(since).as_nanos() {
         nanoseconds if nanoseconds > 0 => i64::from(nanoseconds.ilog2()),

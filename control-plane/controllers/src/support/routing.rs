@@ -15,12 +15,12 @@ use crate::error::Outcome;
 /// The name of the index of objects without a controller, by namespace.
 const ORPHANS: &str = "orphans";
 
-/// Makes [`owned_and_orphans`] see orphans of this kind.
+/// Adds the informer index that [`owned_and_orphans`] needs to find the objects of this kind that have no controller.
 pub(crate) fn index_orphans<K: Kind>(dependents: &Informer<K>) {
     dependents.add_index(ORPHANS, orphan_namespace::<K>);
 }
 
-/// The index function behind [`ORPHANS`].
+/// Returns the keys of an object in the index [`ORPHANS`]: its namespace if it has no controlling owner, and otherwise none.
 fn orphan_namespace<K: Kind>(object: &K) -> Vec<String> {
     if controller_of(object).is_some() {
         Vec::new()
@@ -56,7 +56,7 @@ pub(crate) fn orphans<K: Kind>(
     Vec::new()
 }
 
-/// Finds the objects whose selectors may match some labels.
+/// An index that finds the objects whose label selectors may match a given set of labels.
 #[derive(Clone)]
 pub(crate) struct Selectors<O> {
     owners: Informer<O>,
@@ -92,7 +92,7 @@ impl<O: Kind> Selectors<O> {
     }
 }
 
-/// The owner behind a reference, if it is of kind `O` and still the same object.
+/// Returns the owner that an owner reference points to, if it is of kind `O` and its UID matches the reference.
 pub(crate) fn resolve<O: Kind>(
     owners: &Informer<O>,
     namespace: &str,
@@ -102,7 +102,8 @@ pub(crate) fn resolve<O: Kind>(
     owner.filter(|o| Meta::uid(o.as_ref()) == reference.uid)
 }
 
-/// As [`resolve`], without parsing the owner.
+/// Returns the key of the owner that `reference` points to, if that owner is of kind `O` and still has the same UID. Unlike [`resolve`], it
+/// does not parse the owner.
 fn resolve_key<O: Kind>(
     owners: &Informer<O>,
     namespace: &str,
@@ -189,7 +190,8 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
     });
 }
 
-/// As [`route_dependents`] for pods.
+/// Queues the owner (of kind `O`) of every pod that changes, and updates `expectations`. It is [`route_dependents`] with pods as the
+/// dependents.
 pub(crate) fn route_pods<O: Kind>(
     context: &Context,
     queue: &Batcher,

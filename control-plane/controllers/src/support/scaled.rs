@@ -1,4 +1,4 @@
-//! Numbers that may be given as a percentage of another.
+//! Resolves `IntOrString` values, which are either an absolute number or a percentage of a total.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 

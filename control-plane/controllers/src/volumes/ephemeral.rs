@@ -150,7 +150,7 @@ fn new_claim(
     }
 }
 
-/// Name and template of every volume that wants a claim of its own.
+/// Returns the name and the claim template of each generic ephemeral volume of the pod.
 fn templates(pod: &Pod) -> impl Iterator<Item = (&str, &PersistentVolumeClaimTemplate)> {
     let volumes = pod.spec.iter().filter_map(|s| s.volumes.as_ref()).flatten();
     volumes.filter_map(|volume| {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_follows_its_template_and_belongs_to_one_pod() {
+    fn ephemeral_claim_is_built_from_its_template_and_owned_only_by_its_pod() {
         let owner = user("1");
         let (_, template) = templates(&owner).next().expect("a template");
         let claim = new_claim(&owner, "p-v", template);

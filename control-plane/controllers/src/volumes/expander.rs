@@ -1,4 +1,4 @@
-//! persistentvolume-expander: reports on a claim that requests more storage which resizer it is waiting for.
+//! persistentvolume-expander: when a claim requests more storage, reports which resizer the claim is waiting for.
 //!
 //! Every volume is expanded by its driver's own resizer: a sidecar of a CSI driver, or `local.rs` for the built-in driver.
 //!
@@ -87,7 +87,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_claim_waits_for_a_resizer_only_if_its_own_volume_has_an_external_driver() {
+    fn a_claim_waits_for_an_external_resizer_only_if_its_bound_volume_is_not_a_local_one() {
         let mut claim = PersistentVolumeClaim::default();
         claim.metadata.uid = Some("u".into());
         for (driver, holder, expect) in [

@@ -29,7 +29,7 @@ pub(crate) enum Stage {
     Done,
 }
 
-/// The size that a bound claim asks for, if that is more than it has.
+/// Returns the size that a bound claim requests, if that is larger than its current capacity.
 pub(crate) fn wanted(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let status = claim.status.as_ref()?;
     let has = storage::storage_of(status.capacity.as_ref());

@@ -155,7 +155,8 @@ impl Local {
         });
     }
 
-    /// Registers the handlers that queue changed volumes, and everything that is waiting for a node.
+    /// Registers two informer handlers. One queues each local volume that changes. The other queues the volumes and claims that are waiting
+    /// for a node when that node changes, for example when it becomes ready.
     fn wake_for_volumes(&self) {
         let keys = self.queue.clone();
         self.volumes.on_change(move |change| {
@@ -240,14 +241,15 @@ impl Local {
         Ok(())
     }
 
-    /// Returns whether a pod that is already scheduled is waiting for the claim. No other node would help that pod, and the binder would
-    /// select the same node again in an endless loop.
+    /// Returns whether a pod that is already scheduled to a node uses the claim. In that case, choosing another node for the volume would
+    /// not help the pod, and the binder would select the same node again in an endless loop.
     fn is_used_on_a_node(&self, claim: &ObjectKey) -> bool {
         let pods = self.pods.by_index(storage::BY_CLAIM, &claim.to_string());
         pods.iter().any(|pod| is_placed(pod))
     }
 
-    /// Requeues a claim with a backoff that grows with its failures. Its Event has already reported the cause.
+    /// Requeues a claim with a backoff that grows with its failures. The cause of the failure has already been reported in an Event about
+    /// the claim.
     fn pause(&self, key: &ObjectKey) {
         let next = || self.pauses.next(key.clone());
         // The first response may be that it is due: the second says how long the pause is that begins now.

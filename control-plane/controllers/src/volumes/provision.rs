@@ -1,5 +1,5 @@
 //! The rules that all provisioners share, as in upstream's provisioner library: which claims need a volume, which volumes to delete, and
-//! how to build a PersistentVolume. Pure.
+//! how to build a PersistentVolume. It does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
 
-/// The volume for the claim. `spec` says where it is and which nodes reach it; the rest comes from claim and class.
+/// Builds the PersistentVolume for a claim. `spec` gives the volume's source and the nodes that can reach it. The other fields come from
+/// the claim and its StorageClass.
 pub(crate) fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_has_what_its_claim_and_class_ask_for() {
+    fn a_provisioned_volume_has_the_settings_of_its_claim_and_its_storage_class() {
         let volume = volume(
             &claim(json!({})),
             &class("Immediate", "Delete"),

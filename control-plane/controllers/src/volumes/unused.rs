@@ -1,7 +1,7 @@
-//! The condition `Unused` of bound claims, whose transition time says since when no pod has used a claim.
+//! Maintains the condition `Unused` on bound PersistentVolumeClaims. Its transition time says since when no pod has used the claim.
 //!
-//! While its feature gate is off, the condition is removed. It would otherwise stay true for a claim that is used again, and users delete
-//! claims by it.
+//! While its feature gate is off, the condition is removed. It would otherwise stay true for a claim that is used again, and users rely on
+//! it to decide which claims to delete.
 //!
 //! Upstream: `pkg/controller/volume/pvcprotection`.
 
@@ -89,7 +89,7 @@ impl Controller for StaleConditions {
     }
 }
 
-/// Returns the claim without this controller's condition, or `None` if it has none.
+/// Returns a copy of the claim without the `Unused` condition that this controller sets, or `None` if the claim has no such condition.
 fn without_condition(claim: &PersistentVolumeClaim) -> Option<PersistentVolumeClaim> {
     let is_own = |condition: &PersistentVolumeClaimCondition| {
         let reason = condition.reason.as_deref();

@@ -1,4 +1,4 @@
-//! Volumes are attached to the nodes of their pods; the tests play the driver and the nodes.
+//! Tests that volumes are attached to the nodes of their pods. The tests themselves play the roles of the CSI driver and of the nodes.
 
 use api_client::Patch;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};

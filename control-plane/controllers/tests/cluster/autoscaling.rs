@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::fixture::Cluster;
 use crate::{selector, template};
 
-/// An API server with an adapter for metrics beside it.
+/// An API server backend that also serves the APIs of a metrics adapter.
 struct WithMetrics(Arc<dyn Backend>);
 
 #[async_trait]

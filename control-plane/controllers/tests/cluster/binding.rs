@@ -40,7 +40,7 @@ async fn wait_for_event(cluster: &Cluster, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_two_claims_get_one_volume() {
+async fn a_volume_is_never_bound_to_two_claims() {
     let cluster = Cluster::start().await;
     for n in 0..8 {
         let named = claim(&format!("data-{n}"), json!({"storageClassName": ""}));
@@ -192,7 +192,7 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
 /// Tests that a claim whose provisioning fails keeps its selected node. The scheduler is not involved with a pod that already has a node,
 /// so nothing would select another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_whose_provisioning_fails_stays_with_the_node_of_its_pod() {
+async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
     let cluster = Cluster::start().await;
     let lost = json!({"metadata": {"name": "lost"}});
     cluster.create::<Node>(lost).await;

@@ -118,7 +118,7 @@ fn as_node(cluster: &Cluster) -> api_client::Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_gets_no_certificate_for_the_names_of_others() {
+async fn a_node_gets_no_certificate_for_names_of_the_api_of_masters_or_of_other_nodes() {
     let cluster = Cluster::start().await;
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
     let masters = json!({"metadata": {"name": controllers::MASTER_NAMES}, "data": {"m1": "192.0.2.1 api.example.org"}});
@@ -216,7 +216,7 @@ async fn serving_certificate_names_are_protected_even_if_the_informers_lag() {
 /// Tests that a node cannot become another user with a second common name in its request. The certificate would get the last of several
 /// common names, so that is the one that must be checked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_common_name_does_not_make_a_node_another_user() {
+async fn a_node_cannot_get_another_users_certificate_through_a_second_common_name() {
     let cluster = Cluster::start().await;
     let signer = "kubernetes.io/kube-apiserver-client-kubelet";
     let mut request = request_with("two", signer, "client auth", &[], |params| {

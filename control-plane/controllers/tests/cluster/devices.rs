@@ -1,4 +1,5 @@
-//! ResourceClaims from a pod's creation to its end, and eviction from tainted devices. The test stands in for the scheduler.
+//! Tests the ResourceClaims of a pod from its creation to its end, and the eviction of pods from tainted devices. The tests themselves play
+//! the role of the scheduler.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Controllers whose informers lag, or whose requests fail.
+//! Tests of controllers whose informers lag, or whose requests fail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -98,7 +98,7 @@ pub async fn cluster_without(controller: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_follow_their_service_through_an_election_and_a_lagging_informer() {
+async fn endpoints_stay_in_sync_with_their_service_despite_a_new_leader_and_a_lagging_informer() {
     let cluster = cluster_without("endpoints-controller").await;
     let labels = json!({"endpoints.kubernetes.io/managed-by": "endpoint-controller"});
     let leftover = json!({"metadata": {"name": "leftover", "labels": labels}});
@@ -144,7 +144,7 @@ async fn endpoints_follow_their_service_through_an_election_and_a_lagging_inform
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_slice_without_an_owner_is_replaced() {
+async fn endpoint_slice_restored_without_an_owner_reference_is_replaced() {
     let cluster = Cluster::start().await;
     let spec = json!({"selector": {"app": "none"}, "ports": [{"port": 80}]});
     let service = json!({"metadata": {"name": "web"}, "spec": spec});
@@ -162,7 +162,7 @@ async fn a_restored_slice_without_an_owner_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_constantly_changing_dependent_is_garbage_collected() {
+async fn a_dependent_is_garbage_collected_even_if_its_resource_version_keeps_changing() {
     let cluster = cluster_without("garbage-collector-controller").await;
     let is_versioned =
         |call: &Call| String::from_utf8_lossy(&call.body).contains(r#""resourceVersion":""#);
@@ -177,7 +177,7 @@ async fn a_constantly_changing_dependent_is_garbage_collected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_waits_for_late_writes_and_is_emptied_without_deletecollection() {
+async fn namespace_deletion_waits_for_late_writes_and_works_without_deletecollection() {
     let cluster = cluster_without("namespace-controller").await;
     let unsupported = |call: &Call| {
         let is_collection = call.verb == Verb::Delete && call.path.ends_with("/configmaps");
@@ -195,7 +195,7 @@ async fn a_namespace_waits_for_late_writes_and_is_emptied_without_deletecollecti
     cluster.stop().await;
 }
 
-/// A client whose first three writes to a path with this part fail.
+/// Returns a client whose first three writes to a path that contains `part` fail with a 500 error.
 fn failing_at_first(cluster: &Cluster, part: &'static str) -> Client {
     let failures = AtomicUsize::new(0);
     let rejection = move |call: &Call| {

@@ -150,8 +150,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a second instance of one controller with its own view of the cluster, like a leader that does not know yet that it was deposed.
-    /// No fence stops it here.
+    /// Runs a second instance of one controller with its own informers, like a former leader that does not know yet that it was deposed.
+    /// Unlike in production, the store does not reject the writes of this instance.
     pub fn run_again(&self, controller: &str) {
         let options = Options {
             controllers: controller.parse().expect("a controller"),
@@ -172,7 +172,7 @@ impl Cluster {
         self.server.reader()
     }
 
-    /// Stops the controllers, and asserts that they end by themselves and made only the writes that upstream's make.
+    /// Stops the controllers. Asserts that they shut down cleanly, and that they made only writes that upstream's controllers also make.
     pub async fn stop(self) {
         self.shutdown.cancel();
         tokio::time::timeout(WAIT_TIMEOUT, self.controllers)
@@ -264,7 +264,7 @@ impl Cluster {
         serde_json::from_value(list["items"].clone()).expect("objects")
     }
 
-    /// Waits until the object exists and `holds`.
+    /// Waits until the object exists and satisfies `holds`, and returns it.
     pub async fn eventually<K: Kind>(
         &self,
         namespace: &str,

@@ -56,7 +56,7 @@ struct History<'a> {
     cluster: &'a Cluster,
     seed: u64,
     random: StdRng,
-    /// The model: what must exist once the collector has done its work.
+    /// The test's model of the cluster: the objects that must exist once the garbage collector has done its work.
     objects: Vec<Object>,
     created: usize,
     /// The version in which Widgets are served.
@@ -188,7 +188,8 @@ impl History<'_> {
         object
     }
 
-    /// Returns when the collector has seen all that was written: it has collected a later object of each kind.
+    /// Waits until the garbage collector has seen all earlier writes. To find that out, it creates an object of each kind whose owner does
+    /// not exist, and waits until that object is deleted.
     async fn until_seen(&mut self) {
         let [namespace, _] = self.namespaces();
         for kind in [Kind::ConfigMap, Kind::ClusterRole, Kind::Widget] {
@@ -203,7 +204,8 @@ impl History<'_> {
         }
     }
 
-    /// Serves Widgets in one version, or in none.
+    /// Creates or updates the Widget CRD so that only the version `served` is served, or no version for `None`. Waits until the change has
+    /// taken effect.
     async fn serve(&mut self, served: Option<&'static str>) {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         let version = |name| json!({"name": name, "served": served == Some(name), "storage": name == "v1", "schema": schema});
@@ -384,7 +386,7 @@ async fn begin(cluster: &Cluster, seed: u64) -> History<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exactly_the_objects_without_a_living_owner_are_collected() {
+async fn objects_are_garbage_collected_if_and_only_if_all_their_owners_are_gone() {
     let cluster = Cluster::start().await;
     let run = async |seed| {
         let mut history = begin(&cluster, seed).await;
@@ -406,7 +408,7 @@ async fn exactly_the_objects_without_a_living_owner_are_collected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_in_another_namespace_is_reported() {
+async fn owner_reference_to_another_namespace_is_reported_in_an_event() {
     let cluster = Cluster::start().await;
     let mut history = begin(&cluster, 0).await;
     let owner = history.create(Kind::ConfigMap, "a0", Vec::new()).await;

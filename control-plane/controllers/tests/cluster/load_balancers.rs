@@ -89,7 +89,7 @@ async fn services_of_another_load_balancer_controller_are_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disabled_load_balancer_controller_releases_its_services() {
+async fn disabled_load_balancer_controller_removes_its_addresses_and_finalizer_from_services() {
     let cluster = with_pool(false).await;
     create(&cluster, "a", None).await;
     let condition = json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress",
@@ -103,7 +103,8 @@ async fn a_disabled_load_balancer_controller_releases_its_services() {
     cluster.stop().await;
 }
 
-/// Starts a cluster in which MetalLB runs and serves the Service `old`, so that the Service `new` is left to it.
+/// Starts a cluster in which MetalLB runs and serves the Service `old`. The built-in load balancer therefore leaves a second Service,
+/// `new`, to MetalLB.
 async fn with_metallb() -> Cluster {
     let cluster = with_pool(true).await;
     let binding = json!({"metadata": {"name": "metallb-controller"},
@@ -131,7 +132,7 @@ async fn with_metallb() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_with_metallbs_image_but_without_its_binding_blocks_no_service() {
+async fn services_are_not_left_to_a_metallb_pod_that_has_no_cluster_role_binding() {
     let cluster = with_metallb().await;
     let binding = "metallb-controller";
     cluster

@@ -1,4 +1,5 @@
-//! Controllers against a real API server over a store in memory, with real authorization: each acts as its own identity.
+//! Tests the controllers against a real API server with an in-memory store. Authorization is real, and each controller acts under its own
+//! identity.
 //!
 //! There is no scheduler and no node agent here; [`agent`] stands in for both on one node.
 
@@ -236,7 +237,7 @@ async fn endpoints_made_by_hand_are_mirrored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_run_to_completion_and_are_counted_once() {
+async fn jobs_run_to_completion_and_each_finished_pod_is_counted_once() {
     let cluster = Cluster::start().await;
     let mut pod = template("batch", "succeeds");
     pod["spec"]["restartPolicy"] = json!("Never");
@@ -294,7 +295,7 @@ async fn jobs_run_to_completion_and_are_counted_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stateful_set_keeps_its_names_through_an_update() {
+async fn a_stateful_set_keeps_the_names_of_its_pods_through_an_update() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<StatefulSet>(
@@ -554,7 +555,7 @@ async fn a_settled_cluster_receives_no_writes() {
     cluster.stop().await;
 }
 
-/// A CronJob for the 31st of February.
+/// Returns a CronJob that never runs, because it is scheduled for the 31st of February.
 fn never() -> serde_json::Value {
     let mut pod = template("never", "one");
     pod["spec"]["restartPolicy"] = "Never".into();

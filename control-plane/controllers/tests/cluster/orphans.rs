@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::fixture::Cluster;
 use crate::{selector, template};
 
-/// Uid and owner's uid of every object, by name.
+/// Returns the UID and the first owner's UID of every object of kind `K` in the namespace `default`, by object name.
 async fn owned<K: Kind>(cluster: &Cluster) -> BTreeMap<String, (String, String)> {
     let all = cluster.list::<K>("default").await;
     let entry = |object: &K| {
@@ -29,7 +29,8 @@ fn uids(all: &BTreeMap<String, (String, String)>) -> Vec<(&String, &String)> {
     all.iter().map(|(name, (uid, _))| (name, uid)).collect()
 }
 
-/// Creates `owner`, deletes it without its dependents, and creates it again. `D` is the kind that it owns directly besides pods.
+/// Checks that dependents survive and are adopted when `owner` is deleted with the `Orphan` policy and then created again. `D` is the kind
+/// that it owns directly, other than pods.
 async fn survive<O: Kind, D: Kind>(owner: Value, settled: fn(&O) -> bool, owns_pods: bool) {
     let cluster = Cluster::start().await;
     let former = cluster.create_in::<O>("default", owner.clone()).await;

@@ -1,4 +1,5 @@
-//! The API server's own controllers: a quota's status follows deletions of every kind, and roles are aggregated.
+//! Tests the controllers that run inside the API server: a ResourceQuota's status is updated when objects of any kind are deleted, and
+//! ClusterRoles are aggregated.
 
 use api_client::Verb;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -11,7 +12,7 @@ use crate::fixture::Cluster;
 use crate::never;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quota_follows_deletions_of_kinds_that_were_added_after_it() {
+async fn quota_usage_drops_on_deletion_even_if_the_kind_was_defined_after_the_quota() {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
     let cluster = Cluster::start().await;
     let keeping = tokio::spawn(admission::run_quota_controller(
@@ -68,7 +69,7 @@ async fn a_quota_follows_deletions_of_kinds_that_were_added_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_view_role_reads_metrics_without_metrics_servers_aggregated_role() {
+async fn view_role_can_read_metrics_without_the_cluster_role_that_metrics_server_installs() {
     let cluster = Cluster::start().await;
     let keeping = auth::rbac::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
     let keeping = tokio::spawn(keeping);

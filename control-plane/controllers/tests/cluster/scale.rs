@@ -23,7 +23,8 @@ use crate::{selector, template};
 const LEASES: &str = "kube-node-lease";
 const RENEWALS: usize = 3;
 
-/// A backend whose watch of Leases delivers nothing. The node renews its Lease just before the first few reads of it, and then dies.
+/// An API backend whose watch of Leases delivers no events. It simulates a node that renews its Lease just before each of the first few
+/// direct reads of that Lease, and then dies.
 struct Lagging(Client, AtomicUsize);
 
 #[async_trait]
@@ -84,7 +85,7 @@ async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_of_several_pages_is_emptied() {
+async fn deleted_namespace_is_emptied_even_if_its_objects_fill_several_list_pages() {
     let cluster = Cluster::start().await;
     cluster
         .create::<Namespace>(json!({"metadata": {"name": "large"}}))
@@ -101,7 +102,7 @@ async fn a_namespace_of_several_pages_is_emptied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_aggregated_events_count_all_created_pods_of_a_replica_set() {
+async fn pod_creations_of_a_replica_set_are_aggregated_into_ten_events_that_count_them_all() {
     let cluster = Cluster::start().await;
     let spec =
         json!({"replicas": 15, "selector": selector("web"), "template": template("web", "one")});

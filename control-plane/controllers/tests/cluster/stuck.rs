@@ -12,8 +12,8 @@ use serde_json::json;
 /// How long the test lets the failures back off before it starts counting writes.
 const SETTLING: Duration = Duration::from_secs(3);
 const WATCHED: Duration = Duration::from_secs(3);
-/// The maximum number of writes while the test counts. Each of the four workloads is due for one or two attempts, and each attempt may
-/// write an event and a status.
+/// The maximum number of writes during the period that the test measures. Each of the four workloads is retried once or twice in that
+/// period, and each attempt may write an event and a status.
 const WRITES_LIMIT: u64 = 4 * 2 * 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

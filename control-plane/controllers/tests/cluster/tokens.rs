@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_secret_is_filled_and_deleted_with_its_account() {
+async fn token_secret_gets_a_token_and_is_deleted_when_its_service_account_is_deleted() {
     let cluster = Cluster::start().await;
     let account = cluster
         .create_in::<ServiceAccount>("default", json!({"metadata": {"name": "ci"}}))

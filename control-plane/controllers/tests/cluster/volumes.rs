@@ -1,4 +1,4 @@
-//! Claims, volumes and VolumeAttributesClasses are deleted when nothing uses them any more.
+//! Tests that the deletion of claims, volumes and VolumeAttributesClasses completes once nothing uses them any more.
 
 use crate::fixture::Cluster;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -16,7 +16,7 @@ fn user_of(claim: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_is_deleted_when_its_pod_is_gone() {
+async fn deletion_of_a_claim_in_use_completes_only_after_its_pod_is_gone() {
     let cluster = Cluster::start().await;
     for name in ["free", "used"] {
         cluster
@@ -48,7 +48,7 @@ async fn a_claim_is_deleted_when_its_pod_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_with_claims_is_deleted() {
+async fn deleting_a_namespace_that_has_claims_completes() {
     let cluster = Cluster::start().await;
     cluster
         .create::<Namespace>(json!({"metadata": {"name": "team"}}))
@@ -65,7 +65,7 @@ async fn a_namespace_with_claims_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_and_a_class_are_deleted_when_unused() {
+async fn deletion_of_a_volume_or_volume_attributes_class_completes_only_once_it_is_unused() {
     let cluster = Cluster::start().await;
     let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
     cluster

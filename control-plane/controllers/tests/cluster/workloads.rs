@@ -1,4 +1,4 @@
-//! Rollouts and budgets whose outcome depends on timers, on the order of writes, or on other objects.
+//! Tests of workload rollouts and PodDisruptionBudgets whose outcome depends on timers, on the order of writes, or on other objects.
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
@@ -31,7 +31,7 @@ async fn running(cluster: &Cluster, count: usize, image: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_surge_continues_when_the_new_pod_has_been_ready_long_enough() {
+async fn daemon_set_surge_update_continues_once_the_new_pod_is_ready_for_min_ready_seconds() {
     let cluster = Cluster::start().await;
     let strategy =
         json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}});

@@ -21,8 +21,9 @@ use serde_json::{Value, json};
 use crate::fixture::Cluster;
 use crate::{selector, template};
 
-/// The writes that upstream's controllers make, as identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`),
-/// with the controllers that 1.37 switches on. Every controller may also record events.
+/// The writes that upstream's controllers make. Each line has a controller's identity, the verbs and the resources. The list is taken from
+/// the source of Kubernetes 1.36 (`pkg/controller`), and includes the controllers that 1.37 enables. Every controller may also record
+/// events.
 const UPSTREAM: &str = "
 attachdetach-controller create,delete volumeattachments
 attachdetach-controller patch nodes/status
@@ -170,7 +171,8 @@ impl Backend for Recorded {
     }
 }
 
-/// The content of the audit log when upstream's kube-controller-manager runs the same steps.
+/// The writes that the audit log shows when upstream's kube-controller-manager runs the same test steps. Each line has a controller, a verb
+/// and a resource.
 const AUDITED: &str = "
 deployment-controller create replicasets
 deployment-controller delete replicasets
@@ -256,7 +258,7 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn controllers_of_gated_kinds_write_as_upstream_with_their_own_permissions() {
+async fn feature_gated_controllers_make_the_same_writes_as_upstream_with_their_own_permissions() {
     features::set(Features::of(KubernetesVersion::NEWEST));
     let cluster = Cluster::start().await;
     let named = |field: &str, value| json!({"metadata": {"name": "a"}, field: value});

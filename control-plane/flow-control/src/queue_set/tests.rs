@@ -69,13 +69,13 @@ fn busy_flows_get_equal_seat_time_whatever_they_send() {
 }
 
 #[test]
-fn a_light_flow_does_not_wait_for_a_backlog() {
+fn a_light_flow_does_not_wait_behind_the_backlog_of_heavy_flows() {
     let results = simulate(&[(50, 1, 20), (50, 1, 17), (50, 2, 13), (1, 1, 1)]);
     assert!(results[3].1 <= 40 && results[0].1 > 200, "{results:?}");
 }
 
 #[test]
-fn light_flows_do_not_starve_a_backlog() {
+fn many_light_flows_do_not_starve_a_flow_with_a_backlog() {
     let results = simulate(&[&[(20, 4, 10)], &[(1, 1, 10); 30][..]].concat());
     assert!(results[0].0 > results[1].0 / 2, "{results:?}");
 }
@@ -99,7 +99,7 @@ fn only_the_flow_that_floods_or_stalls_is_rejected() {
 }
 
 #[test]
-fn no_seat_leaks_and_no_request_waits_at_an_idle_level() {
+fn seats_are_never_leaked_and_no_request_waits_while_its_priority_level_is_idle() {
     for seed in 0..50 {
         let (mut set, mut random) = (level(4), StdRng::seed_from_u64(seed));
         let mut below = |limit: usize| random.random_range(0..limit);

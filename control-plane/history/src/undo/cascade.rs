@@ -1,4 +1,4 @@
-//! Finds the objects that were deleted in a cascade from another deletion. Pure.
+//! Finds the objects that were deleted as a consequence of another object's deletion. It does no I/O.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -24,11 +24,11 @@ enum Link<'a> {
     Crd((&'a str, &'a str)),
     /// The object was owned by the object with this UID.
     Owner(&'a str),
-    /// The namespace and the name of the Service of these Endpoints.
+    /// The link from an Endpoints object to its Service, as the Service's namespace and name.
     Service(&'a str, &'a str),
 }
 
-/// A part of the journal, indexed so that thousands of cascades can be looked up in it.
+/// A part of the change journal, indexed so that thousands of cascading deletions can be looked up in it.
 pub(super) struct Index<'a> {
     by_uid: HashMap<&'a str, Vec<&'a Entry>>,
     deletions: HashMap<Link<'a>, Vec<&'a Entry>>,
@@ -36,9 +36,10 @@ pub(super) struct Index<'a> {
 
 /// A deletion, with the deletions that followed from it.
 pub(super) struct Cascade<'a> {
-    /// One entry for each object, the deleted object itself first.
+    /// The journal entries of the cascading deletion, one for each object. The object whose deletion started the cascade comes first.
     pub members: Vec<&'a Entry>,
-    /// Whether the journal has dropped or missed some deletions of the cascade.
+    /// Whether some deletions of this cascading delete are missing from the change journal, because it has dropped them or never recorded
+    /// them.
     pub is_incomplete: bool,
 }
 
@@ -70,14 +71,14 @@ impl<'a> Index<'a> {
         Self { by_uid, deletions }
     }
 
-    /// The changes of the entry's object, the oldest first.
+    /// Returns all journal entries about the same object as `entry`, oldest first.
     pub fn of_object(&self, entry: &Entry) -> &[&'a Entry] {
         let found = self.by_uid.get(entry.change.uid.as_str());
         found.map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the entry of the delete request if `entry` is the object's final removal and the journal still has that request. Otherwise
-    /// returns `entry`.
+    /// If `entry` is the final removal of an object, returns the journal entry of the earlier delete request that marked the object for
+    /// deletion. Returns `entry` itself if it is no final removal, or if the journal no longer has that request.
     fn request_of(&self, entry: &'a Entry) -> &'a Entry {
         let mut own = self.of_object(entry).iter().copied();
         let previous = own.rfind(|other| other.change.id < entry.change.id);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn cascade_follows_owners_and_leaves_out_what_a_user_deleted() {
+    fn cascade_follows_owner_references_and_excludes_objects_that_a_user_deleted_directly() {
         let entries = journal(&[
             "delete deployments.apps/web d",
             "delete replicasets.apps/web-1 r owner=d cascade",
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_deletion_of_a_restored_object_has_its_own_cascade() {
+    fn object_that_is_deleted_restored_and_deleted_again_has_two_separate_cascades() {
         let entries = journal(&[
             "delete deployments.apps/web d",
             "delete replicasets.apps/web-1 r1 owner=d cascade",
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn cascade_of_a_namespace_is_complete_only_with_its_request_and_its_removal() {
+    fn namespace_cascade_is_complete_only_if_its_delete_and_finalize_entries_are_journaled() {
         let lines = [
             "delete secrets/earlier e",
             "delete namespaces/shop n",
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn cascade_of_a_crd_is_incomplete_if_the_journal_lacks_an_instance() {
+    fn crd_deletion_cascade_is_incomplete_if_the_journal_lacks_a_deleted_custom_resource() {
         let mut entries = journal(&[
             "delete customresourcedefinitions.apiextensions.k8s.io/widgets.example.com c",
             "delete widgets.example.com/a w cascade",
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn cascade_of_a_service_has_the_first_endpoints_of_its_name() {
+    fn cascade_of_a_service_includes_only_the_first_deleted_endpoints_with_the_same_name() {
         let entries = journal(&[
             "delete services/web s",
             "delete endpoints/other o cascade",

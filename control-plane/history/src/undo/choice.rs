@@ -1,4 +1,4 @@
-//! Chooses the journal's changes that an undo by object name or by period refers to. Pure.
+//! Selects the changes in the journal that an undo refers to, when the user gives an object name or a time period. It does no I/O.
 
 use std::collections::HashSet;
 
@@ -10,19 +10,20 @@ use crate::journal::{CLAIMS, Entry};
 /// The time after an object's restoration within which other users' writes count as a reaction to it.
 const REACTION: SignedDuration = SignedDuration::from_mins(1);
 
-/// The changes that a user may mean by naming only an object. A creation is never among them, because its undo would delete.
+/// The changes that a user may want to undo when the undo request names only an object. The object's creation is never among them, because
+/// undoing it would delete the object.
 #[derive(Default)]
 pub(super) struct Candidates<'a> {
     /// The last deletion of an object of this name.
     pub deletion: Option<&'a Entry>,
-    /// The last update, if it followed that deletion.
+    /// The object's last update, if it is later than the object's last deletion.
     pub update: Option<&'a Entry>,
     /// Whether an undo of the deletion has already restored the object.
     pub is_restored: bool,
 }
 
-/// Finds the candidates for an undo among the sorted `entries` of one object name. The writes of an undo are ignored, so a repeated command
-/// refers to the same change.
+/// Finds the changes that an undo could revert, among the sorted journal `entries` of one object name. Writes that an earlier undo made are
+/// ignored, so that repeating the command refers to the same change.
 pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
     let (mut found, mut restored) = (Candidates::default(), None);
     for entry in entries {
@@ -57,8 +58,9 @@ pub(super) struct Period<'a> {
     pub after_undo: Vec<&'a Entry>,
 }
 
-/// Selects the wanted changes of a period. `entries` are all entries of the period, sorted, including those that `is_wanted` rejects. A
-/// cascade is restored with the deletion that caused it.
+/// Selects the changes to undo from a period of the journal: those for which `is_wanted` returns true. `entries` are all entries of the
+/// period, sorted, including those that `is_wanted` rejects. Cascading deletions are not selected, because they are undone together with
+/// the deletion that caused them.
 pub(super) fn in_period<'a>(
     entries: &'a [Entry],
     is_wanted: impl Fn(&Entry) -> bool,
@@ -97,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn undo_by_name_picks_the_last_deletion_or_a_later_update() {
+    fn undo_by_name_picks_the_objects_last_deletion_or_an_update_after_that_deletion() {
         let check = |actions: &[&str], expect: (Option<u64>, Option<u64>, bool)| {
             let lines = actions
                 .iter()
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn undo_of_a_period_excludes_changes_after_its_earlier_undo() {
+    fn repeated_undo_of_a_time_period_excludes_changes_made_after_the_first_undo() {
         let entries = journal(&[
             "update secrets/earlier a undo=99",
             "delete deployments.apps/web b user=ci",

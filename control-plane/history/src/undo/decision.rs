@@ -13,7 +13,7 @@ use crate::journal::Entry;
 pub(super) struct Decision {
     pub effect: Effect,
     pub note: String,
-    /// The body of the request.
+    /// The body of the API request that carries out the decision.
     pub body: Value,
     pub marks: api_server::Undo,
 }
@@ -28,7 +28,8 @@ impl Decision {
         }
     }
 
-    /// Creates a decision to write `body`. The object keeps the field managers that it names, so that their next apply causes no conflict.
+    /// Creates a decision to write `body`. The object keeps the field managers in the `managedFields` of `body`, so that their next apply
+    /// causes no conflict.
     pub fn write(effect: Effect, body: Value) -> Self {
         let marks = api_server::Undo {
             keeps_managers: true,
@@ -60,8 +61,8 @@ impl Decision {
         }
     }
 
-    /// Turns a write into a conflict, unless `overwrite` is set, if its body has fields (`lost`) that the API would drop because the
-    /// cluster's version or feature gates lack them.
+    /// Turns a decision to write an object into a conflict if the API would drop some of its fields, unless `overwrite` is set. `lost`
+    /// names those fields, which the cluster's Kubernetes version or feature gates do not support.
     pub fn losing(self, lost: &[String], overwrite: bool) -> Self {
         if lost.is_empty() || !self.effect.writes() {
             return self;
@@ -102,8 +103,8 @@ impl Decision {
         }
     }
 
-    /// Authorizes the decision's request, so that the plan shows a missing permission before anything is written. The request itself is
-    /// authorized again.
+    /// Checks that the caller may make the request that this decision needs, so that the plan shows a missing permission before anything is
+    /// written. Returns the decision unchanged if so, and otherwise a conflict or a skip. The request is authorized again when it is sent.
     pub async fn authorized(self, caller: &Caller<'_>, entry: &Entry) -> Self {
         let Some((_, verb, name)) = self.request(entry) else {
             return self;
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_would_lose_a_field_needs_overwrite_and_names_the_field() {
+    fn an_undo_that_would_lose_a_field_names_it_and_writes_only_with_overwrite() {
         let restore = || Decision::write(Effect::Restore, Value::Null);
         assert!(restore().losing(&[], false).effect.writes());
         for overwrite in [false, true] {

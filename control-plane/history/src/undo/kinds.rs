@@ -1,4 +1,4 @@
-//! Special handling of some kinds when a deleted object is restored. Pure.
+//! Special handling of some kinds when a deleted object is restored. It does no I/O.
 
 use std::collections::HashSet;
 
@@ -19,14 +19,16 @@ pub(super) const ACCOUNTS: (&str, &str) = ("", "serviceaccounts");
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Container,
-    /// Objects that tokens and bindings refer to.
+    /// ServiceAccounts, Roles and ClusterRoles, which tokens and role bindings refer to.
     Identity,
     /// Objects that pods need or that restrict pods.
     Configuration,
-    /// ResourceQuotas. They follow the earlier stages, so that a namespace that was over its quota gets its Secrets and claims back.
+    /// ResourceQuotas. They are restored after the objects of the earlier stages, so that a namespace that was over its quota gets its
+    /// Secrets and claims back.
     Quota,
     Workload,
-    /// Endpoints and all remaining kinds. They come after the workloads, which may include their webhooks.
+    /// The stage that restores Endpoints and all remaining kinds. It comes after the workloads, because a workload may run the webhook that
+    /// these kinds need.
     Rest,
 }
 
@@ -53,7 +55,8 @@ pub(super) fn is_rollout_history(entry: &Entry) -> bool {
         && !entry.owners.is_empty()
 }
 
-/// Returns the reason not to restore a deleted object, if there is one.
+/// Returns the reason why an undo should not restore a deleted object, or `None` if it should. An object that was owned by a pod is skipped
+/// unless `is_root` is set.
 pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Option<&'static str> {
     let belonged_to_pod = object
         .owner_references()
@@ -68,7 +71,8 @@ pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Op
     }
 }
 
-/// Whether this is a ServiceAccount `default` as its controller makes it, and so holds nothing that could be lost.
+/// Returns whether the object is a `default` ServiceAccount exactly as its controller creates it. Such an account holds nothing that could
+/// be lost.
 pub(super) fn is_blank_account(entry: &Entry, content: &Value) -> bool {
     entry.change.group_resource() == ACCOUNTS
         && entry.change.name == "default"
@@ -113,8 +117,8 @@ fn remove_merged_label_keys(value: &mut Value) {
     }
 }
 
-/// Restores a StatefulSet with `status.currentRevision`, which alone says which revision the pods below the partition run. Without it, a
-/// canary would roll out to all of them.
+/// Extends the restore of a StatefulSet to include `status.currentRevision`. Only that field says which revision the pods below the rolling
+/// update's partition run. Without it, a canary revision would roll out to all pods.
 pub(super) fn stateful_set(mut decision: Decision) -> Decision {
     let revision = decision.body.field(&["status", "currentRevision"]);
     decision.marks.status = revision.map(
@@ -161,8 +165,8 @@ pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
     })
 }
 
-/// Restores a CronJob with `status.active`, which its concurrency policy needs. The time of its last run is left out, or it would catch up
-/// on missed runs.
+/// Makes the restore of a CronJob keep `status.active`, which its concurrency policy needs. The time of its last run is left out, because
+/// the CronJob would otherwise catch up on missed runs.
 pub(super) fn cron_job(mut decision: Decision) -> Decision {
     decision.marks.status = decision
         .body
@@ -199,7 +203,7 @@ pub(super) fn service_addresses(service: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Restores a Service with those of its addresses and node ports that are not `taken`.
+/// Adjusts the restore of a Service, so that it gets back only those of its cluster IPs and node ports that are not in `taken`.
 pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decision {
     let service = &mut decision.body;
     let is_taken = |address: &&Value| taken.contains(&address.to_string());

@@ -58,7 +58,7 @@ impl<'a> Objects<'a> {
         }
     }
 
-    /// The object that has the entry's name now.
+    /// Reads the object that currently exists under the resource, namespace and name of the journal entry, if there is one.
     pub async fn get(&self, entry: &Entry) -> Result<Option<Value>, Status> {
         let change = &entry.change;
         self.get_at(path(
@@ -114,7 +114,7 @@ impl<'a> Objects<'a> {
             .map(|owner| owner.uid().to_owned()))
     }
 
-    /// Returns the addresses and node ports that Services held at the first call during this request.
+    /// Returns the IP addresses and node ports that Services hold. They are read at the first call, and cached for the rest of the request.
     pub fn taken_addresses(&self) -> &HashSet<String> {
         self.addresses.get_or_init(|| {
             let services = self.host.reader().list("", "services", None);

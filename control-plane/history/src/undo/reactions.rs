@@ -1,4 +1,5 @@
-//! Changes that Helm or Xebec's own controllers made because of a change, and that no owner reference ties to it.
+//! Finds the follow-up changes that Helm or Xebec's own controllers made in reaction to a change, where no owner reference links them to
+//! that change.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -16,7 +17,7 @@ const HELM_CHARTS: (&str, &str) = ("helm.cattle.io", "helmcharts");
 /// The prefix of the Secrets and ConfigMaps in which Helm records releases.
 const RELEASE_RECORD: &str = "sh.helm.release.v1.";
 
-/// The user as whom Helm uninstalls the release, if the change deleted a HelmChart.
+/// If the change deleted a HelmChart, returns the user name of the service account under which Helm uninstalls the chart's release.
 pub(super) fn helm_user(change: &Change) -> Option<String> {
     (change.group_resource() == HELM_CHARTS && change.action == Action::Delete).then(|| {
         format!(
@@ -30,12 +31,14 @@ fn is_of_helm_chart(entry: &Entry) -> bool {
     entry.change.group_resource() == HELM_CHARTS
 }
 
-/// Whether the entry can tell where the uninstallation of a release begins or ends.
+/// Returns whether a journal entry may mark the start or the end of a Helm release's uninstallation. That holds for changes to HelmCharts
+/// and to Helm's release records.
 pub(super) fn concerns_releases(entry: &Entry) -> bool {
     is_of_helm_chart(entry) || entry.change.name.starts_with(RELEASE_RECORD)
 }
 
-/// Returns Helm's writes between the deletion of a HelmChart and the next HelmChart of that name. `related` must be sorted.
+/// Returns the journal entries of the writes that Helm made after the `deletion` of a HelmChart, up to the next HelmChart with the same
+/// name. `related` must be sorted.
 pub(super) async fn uninstallation<'a>(
     host: &dyn Host,
     deletion: &Entry,
@@ -63,7 +66,8 @@ pub(super) async fn uninstallation<'a>(
     Ok(writes)
 }
 
-/// Returns the writes of a manual `helm uninstall`, which the HelmChart of a release with data waits for. `entries` must be sorted.
+/// Returns the journal entries that a manual `helm uninstall` of `release` wrote. If a release has data, its HelmChart waits for such an
+/// uninstall. `entries` must be sorted.
 async fn uninstalled_by_hand<'a>(
     host: &dyn Host,
     namespace: &str,
@@ -105,7 +109,8 @@ async fn uninstalled_by_hand<'a>(
     Ok(writes)
 }
 
-/// The updates with which Helm marked the record of a release as uninstalled before it deleted that record. `related` is sorted.
+/// Returns the updates with which Helm marked a release's record as uninstalled before the `deletion` of that record. `related` must be
+/// sorted.
 pub(super) async fn uninstall_marks<'a>(
     host: &dyn Host,
     deletion: &Entry,
@@ -186,7 +191,8 @@ impl<'a> ScaleDown<'a> {
         })
     }
 
-    /// The first deletion of each removed claim after the update. `related` is sorted.
+    /// Returns, for each PersistentVolumeClaim that this scale-down removed, the first journal entry after the scale-down that records its
+    /// deletion. The entries are taken from `related`, which must be sorted.
     pub fn deleted_claims<'r>(&self, related: &'r [Entry]) -> Vec<&'r Entry> {
         let (update, mut found) = (&self.update.change, Vec::<&Entry>::new());
         for entry in related {
@@ -204,7 +210,8 @@ impl<'a> ScaleDown<'a> {
         found
     }
 
-    /// Returns targets for the claims that still exist but will be deleted with their pods.
+    /// Returns an undo target for each PersistentVolumeClaim that this scale-down removes and that still exists. These claims would be
+    /// deleted together with their pods.
     pub fn condemned_claims(&self, host: &dyn Host) -> Vec<Target> {
         let update = self.update;
         let namespace = Some(update.change.namespace.as_str());
@@ -234,7 +241,8 @@ impl<'a> ScaleDown<'a> {
     }
 }
 
-/// The UIDs of the objects that own a claim, directly or through a StatefulSet. An owner may have adopted a claim that is older.
+/// Returns the UIDs of the objects that own a PersistentVolumeClaim, directly or through a StatefulSet. Such an owner may have adopted a
+/// claim that is older than the owner itself.
 pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
     let owners_of = |object: &Value| {
         let references = object.owner_references().iter();
@@ -258,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scale_down_finds_the_first_later_cascade_deletion_of_each_removed_pods_claim() {
+    fn stateful_set_scale_down_is_linked_only_to_the_claim_deletions_that_it_caused() {
         let entries = journal(&[
             "delete persistentvolumeclaims/data-db-2 earlier cascade",
             "update statefulsets.apps/db set",
@@ -282,14 +290,14 @@ mod tests {
     }
 
     #[test]
-    fn ordinals_of_a_stateful_set_begin_at_its_start_and_default_to_one_replica() {
+    fn stateful_set_ordinals_begin_at_ordinals_start_and_replicas_default_to_one() {
         assert_eq!(ordinals(&json!({"spec": {}})), 0..1);
         let set = json!({"spec": {"replicas": 2, "ordinals": {"start": 5}}});
         assert_eq!(ordinals(&set), 5..7);
     }
 
     #[test]
-    fn claim_loses_only_its_references_to_pods() {
+    fn only_owner_references_to_pods_are_removed_from_a_claim() {
         let (pod, set) = (json!({"kind": "Pod"}), json!({"kind": "StatefulSet"}));
         let of_both = json!({"metadata": {"ownerReferences": [pod, set]}});
         let of_the_set = json!({"metadata": {"ownerReferences": [set]}});
@@ -298,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_deletion_of_a_helm_chart_has_a_helm_user() {
+    fn helm_service_account_is_derived_only_for_a_change_that_deletes_a_helm_chart() {
         let mut entries = journal(&[
             "delete helmcharts.helm.cattle.io/db a",
             "update helmcharts.helm.cattle.io/db a",

@@ -14,7 +14,7 @@ use crate::selection::Selection;
 pub(super) struct Request {
     /// The changes to undo. They are sorted, and there is at least one.
     pub changes: Vec<Entry>,
-    /// The number of further changes that the user may not see.
+    /// The number of changes that match the request but are not in `changes`, because the user is not permitted to see them.
     pub hidden: usize,
     pub warnings: Vec<String>,
 }
@@ -112,7 +112,8 @@ impl Request {
         Ok(())
     }
 
-    /// Chooses between an object's last deletion and a later update. The update is chosen only if nothing of the deletion is left to undo.
+    /// Chooses which change of an object to undo: its last deletion or a later update. If both exist, the update is chosen only if undoing
+    /// the deletion would no longer change anything.
     async fn choose<'e>(
         &mut self,
         caller: &mut Caller<'_>,
@@ -207,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn undo_by_ids_fails_as_a_whole_if_one_change_is_missing() {
+    fn undo_request_is_rejected_entirely_if_one_of_its_change_ids_is_unknown() {
         let entries = journal(&["update secrets/a a", "delete secrets/b b"]);
         let mut request = Request::default();
         let status = request.add_ids(&[1, 3], entries.clone()).unwrap_err();

@@ -15,7 +15,7 @@ use crate::record::TOKEN_ACCOUNT;
 use crate::states::content;
 
 pub(super) const OWNERS: &[&str] = &["metadata", "ownerReferences"];
-/// How long controllers may take to delete the pods of a workload that was deleted with its claim.
+/// How long controllers may take to delete a workload's pods after the workload was deleted together with its PersistentVolumeClaim.
 const POD_DELETION_LAG: SignedDuration = SignedDuration::from_secs(10);
 /// The fields that keep their current values when an undo overwrites an object.
 const KEPT: [&[&str]; 7] = [
@@ -128,7 +128,8 @@ impl Undo<'_> {
         target.is_some_and(|target| self.decide_creation(target, Some(object)).effect.writes())
     }
 
-    /// Tries a restore as a dry run, so that no object is deleted to make room for one that admission then rejects.
+    /// Tests the decision `restore` with a dry run. Returns it unchanged if the API would accept the object, and a conflict otherwise. This
+    /// way no newer object is deleted to make room for one that admission then rejects.
     async fn admitted(&self, target: &Target, restore: Decision) -> Decision {
         if !restore.effect.writes() {
             return restore;
@@ -148,7 +149,8 @@ impl Undo<'_> {
         }
     }
 
-    /// Returns the reason why the object has no place to be restored to, if there is one.
+    /// Returns the reason why the object cannot be restored, such as its namespace being gone or its version no longer being served.
+    /// Returns `None` if there is no such reason.
     fn obstacle(&self, entry: &Entry) -> Option<String> {
         let (change, namespace) = (&entry.change, &entry.change.namespace);
         if !namespace.is_empty() && !self.restores(&entry.namespace_uid) {
@@ -368,7 +370,8 @@ fn waiting(object: &Value) -> Decision {
     Decision::new(Effect::Wait, note)
 }
 
-/// Adds the owners that the object lacks. A controller may have adopted it already.
+/// Returns the decision that adds to `object` the references in `owners` that it lacks. A controller reference is skipped if a controller
+/// has already adopted the object.
 fn link(mut object: Value, mut owners: Vec<Value>) -> Decision {
     let present = object.owner_references();
     let clashes = |one: &Value, other: &Value| {

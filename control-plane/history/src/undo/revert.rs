@@ -19,7 +19,7 @@ const MANAGERS: &[&str] = &["metadata", "managedFields"];
 /// The maximum number of conflicting fields that a step's note lists.
 const NAMED_FIELDS_LIMIT: usize = 5;
 
-/// Whether the object is still the one that the target's change wrote.
+/// Returns whether `current` is still the object that the change to undo applied to: it has the same UID, and is not being deleted.
 fn is_same(target: &Target, current: &Value) -> bool {
     current.uid() == target.entry.change.uid && !current.is_being_deleted()
 }
@@ -86,7 +86,8 @@ impl Undo<'_> {
         }
     }
 
-    /// Reverts the target's updates in `object`. It holds the states of one update at a time, because an object can have thousands.
+    /// Reverts the recorded updates of `target`, starting from `object`, and returns the decision on what to do with the object. It loads
+    /// the before and after states of only one update at a time, because an object can have thousands of updates.
     pub(super) async fn revert_updates(
         &self,
         target: &Target,
@@ -111,14 +112,15 @@ impl Undo<'_> {
     }
 }
 
-/// Gives the fields that updates touched their earlier values, and leaves all others as they are now. A list is one field.
+/// Reverts the fields that updates have changed to their earlier values, and leaves all other fields as they are now. A list is treated as
+/// a single field.
 struct Revert<'a> {
     current: &'a Value,
     object: Value,
-    /// The paths of the fields that did not have the value which an update gave them.
+    /// The paths of the fields that conflict with the undo, because they no longer have the value that the reverted update gave them.
     conflicts: BTreeSet<Vec<String>>,
     has_content: bool,
-    /// Whether the field managers are reverted too, which holds while no other write has changed them.
+    /// Whether the object's `managedFields` are reverted too. This stays `true` as long as no other write has changed them.
     keeps_managers: bool,
 }
 
@@ -133,7 +135,7 @@ impl<'a> Revert<'a> {
         }
     }
 
-    /// Reverts one update. The newest must come first.
+    /// Reverts one update of the object. Updates must be reverted from the newest to the oldest.
     fn update(&mut self, states: &States) {
         let (before, after) = (content(&states.before), content(&states.after));
         self.has_content |= before != after;
@@ -274,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn several_updates_are_reverted_at_once_and_only_once(specs in prop::collection::vec(spec(), 2..6)) {
+        fn reverting_several_updates_restores_the_first_state_and_a_second_revert_changes_nothing(specs in prop::collection::vec(spec(), 2..6)) {
             let objects = Vec::from_iter(specs.iter().map(|spec| json!({"kind": "Widget", "spec": spec})));
             let (first, last) = (&objects[0], &objects[objects.len() - 1]);
             prop_assume!(first != last);

@@ -22,11 +22,12 @@ pub(super) enum Goal {
     Revert,
     /// The object was deleted, perhaps after updates, so the undo restores it.
     Restore,
-    /// The object is a claim that a scale-down is about to delete with its pod, so the undo keeps it.
+    /// The object is a PersistentVolumeClaim that a StatefulSet's scale-down is about to delete together with its pod. The undo prevents
+    /// that deletion.
     Keep,
 }
 
-/// The change whose undo has made an object a target.
+/// The id and time of the recorded change whose undo affects an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cause {
     pub id: u64,
@@ -43,14 +44,14 @@ impl Cause {
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub goal: Goal,
-    /// The object's creation, newest update or deletion, as the goal says.
+    /// The journal entry that the undo reverses. Depending on the goal, it is the object's creation, its newest update or its deletion.
     pub entry: Entry,
     /// The updates to revert, the newest first.
     pub updates: Vec<Entry>,
     pub cause: Cause,
     /// Whether the object was changed directly, and not deleted along with another object.
     pub is_root: bool,
-    /// The object's newest change after `entry` that this undo leaves alone.
+    /// The ID and the action of the object's newest change that came after `entry` and is not reverted by this undo, if there is one.
     pub later: Option<(u64, Action)>,
 }
 
@@ -145,7 +146,7 @@ fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
     })
 }
 
-/// The namespaces in which the undo deletes an object to restore an earlier one of that name.
+/// Returns the namespaces in which the undo deletes an object in order to restore an earlier object with the same name.
 pub(super) fn namespaces_with_replacements<'a>(
     targets: impl Iterator<Item = &'a Target>,
 ) -> HashSet<&'a str> {
@@ -161,16 +162,16 @@ pub(super) fn namespaces_with_replacements<'a>(
 /// The order of an undo's writes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Order {
-    /// Deletes a created object that has the name of an object to be restored.
+    /// Deletes an object that an undone change created, because an object that is to be restored needs its name.
     FreeName(Reverse<Stage>),
-    /// Restores or reverts an object. The second value is its number of ancestors: dependents come before their owners, so that no
-    /// controller replaces one with a blank object.
+    /// Restores or reverts an object. The second value is the number of the object's direct and indirect owners. Dependents are written
+    /// before their owners, so that an owner's controller does not create a blank object in a dependent's place.
     Write(Stage, Reverse<usize>),
     /// Deletes the remaining created objects. They go last, when nothing uses them any more.
     Delete(Reverse<Stage>),
 }
 
-/// Groups the targets into stages. Those of one stage can be written at the same time.
+/// Groups the objects to undo into stages, which are written one after another. The objects of one stage can be written concurrently.
 pub(super) fn stages(targets: Vec<Target>) -> Vec<Vec<Target>> {
     let restored = targets.iter().filter(|target| target.goal == Goal::Restore);
     let names = HashSet::<_>::from_iter(restored.clone().map(Target::name));
@@ -241,7 +242,8 @@ pub(super) mod tests {
         (1..).zip(lines).map(entry).collect()
     }
 
-    /// Undoes the changes with these IDs. Each target is shown as its goal, its UID and the IDs of its updates.
+    /// Computes the undo targets for the changes `ids` of the journal `lines`, and compares them with `expect`. Each target is written as
+    /// its goal, its UID and the IDs of its updates.
     fn check(lines: &[&str], ids: &[u64], expect: &str) {
         let all = journal(lines);
         let chosen = all.iter().filter(|entry| ids.contains(&entry.change.id));
@@ -262,7 +264,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn each_object_gets_the_net_effect_of_its_changes() {
+    fn undo_goal_of_an_object_is_the_net_effect_of_all_its_selected_changes() {
         let life = [
             "create secrets/s a",
             "update secrets/s a",
@@ -277,7 +279,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn undo_gives_a_reused_name_back_to_the_original_object() {
+    fn undo_deletes_the_object_that_reused_a_name_and_restores_the_original_object() {
         let replaced = [
             "delete secrets/s a",
             "create secrets/s b",

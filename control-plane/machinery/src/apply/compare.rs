@@ -12,7 +12,7 @@ use super::shape::{Shape, TypeRef};
 use crate::lookup::{member, same};
 use crate::status::{MAX_SHOWN_BYTES, shown};
 
-/// The difference of two objects; no field is in more than one set.
+/// The difference between two objects, as the sets of removed, modified and added fields. No field is in more than one set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
     pub(super) removed: FieldSet,
@@ -21,7 +21,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// The comparison without the fields that `reset` contains and all below them.
+    /// Returns the comparison without the fields in `reset` and without the fields nested below them.
     pub(super) fn without(self, reset: &FieldSet) -> Comparison {
         if reset.is_empty() {
             return self;
@@ -33,7 +33,7 @@ impl Comparison {
         }
     }
 
-    /// The comparison without the fields of `set`; those below them stay.
+    /// Returns this comparison without the fields in `set`. Fields that are nested below those fields are kept.
     pub(super) fn less(self, set: &FieldSet) -> Comparison {
         Comparison {
             removed: self.removed.difference(set),

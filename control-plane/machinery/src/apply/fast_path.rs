@@ -15,7 +15,7 @@ pub(super) enum OwnershipChange {
     Own,
     /// The manager owns none of the fields that the write changed.
     Foreign,
-    /// The write changed both owned and other fields, or added or removed a field.
+    /// The write changed both fields that the manager owns and fields that it does not own, or it added or removed a field.
     Mixed,
 }
 
@@ -36,14 +36,14 @@ pub(super) struct Change<'a, P> {
     pub(super) old: &'a Value,
     pub(super) new: &'a Value,
     pub(super) owned: Option<&'a Value>,
-    /// The reset fields, which are ignored together with everything below them.
+    /// The fields that the API server resets on this write. The comparison ignores them and everything below them.
     pub(super) reset: Option<&'a FieldSet>,
     /// The fields that no manager can own. They are ignored, but the fields below them are not.
     pub(super) nobodys: Option<&'a FieldSet>,
 }
 
 impl<'a, P: TypeRef> Change<'a, P> {
-    /// Classifies the change by who owns the changed fields. The old and the new value must differ.
+    /// Returns how the changed fields relate to the fields that the field manager owns. The old and the new value must differ.
     pub(super) fn touch(self) -> OwnershipChange {
         let shape = self.node.shape(self.new);
         if self.node.shape(self.old) != shape {

@@ -104,7 +104,7 @@ impl FieldSet {
             .all(|(_, entry)| !entry.member && entry.below.is_empty())
     }
 
-    /// Whether the field at `path` is a member.
+    /// Returns whether the set contains the field at `path`.
     pub fn contains(&self, path: &[PathElement]) -> bool {
         match path {
             [] => false,
@@ -158,7 +158,7 @@ impl FieldSet {
         })
     }
 
-    /// The members that are not in `other`, nor below a member of it.
+    /// Returns the fields of this set that are neither in `other` nor nested below a field of `other`.
     pub(super) fn recursive_difference(self, other: &FieldSet) -> FieldSet {
         self.reduced(other, |ours, theirs| {
             if theirs.member {
@@ -187,7 +187,7 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// The set with every struct field that has members below it as a member too.
+    /// Returns a copy of the set that also contains each struct field that has a nested field in the set.
     pub(super) fn with_named_fields(&self, node: impl TypeRef) -> FieldSet {
         let entries = self.0.iter().map(|(element, ours)| {
             let named = matches!(element, PathElement::Field(name) if node.declares(name));
@@ -222,7 +222,7 @@ impl FieldSet {
         }
     }
 
-    /// The set as `fieldsV1`.
+    /// Returns the set as JSON in the `fieldsV1` format.
     pub fn to_json(&self) -> Value {
         self.json_below(false)
     }
@@ -265,7 +265,8 @@ impl FieldSet {
     }
 }
 
-/// Returns the `fieldsV1` subtree below a path element. In entries that upstream wrote, the keys of list items have Go's escapes.
+/// Returns the `fieldsV1` subtree below a path element. The key of a list item is also looked up in HTML-escaped form, because upstream's
+/// JSON encoder writes it that way.
 pub(super) fn below<'f>(fields: &'f Value, element: &PathElement) -> Option<&'f Value> {
     match element {
         PathElement::Field(name) => below_field(fields, name),
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_item_is_found_with_and_without_the_escapes_of_go() {
+    fn list_item_key_matches_whether_or_not_its_json_has_html_escapes() {
         let keys = [r#"k:{"name":"a&b"}"#, r#"k:{"name":"a\u0026b"}"#];
         let element = PathElement::decode(keys[0]).expect("valid").expect("a key");
         for key in keys {
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_writes_fields_v1() {
+    fn field_set_round_trips_through_its_fields_v1_json() {
         let stored = json!({"f:metadata": {"f:labels": {".": {}, "f:a:b": {}}},
             "f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}},
                 "f:set": {"v:\"x\"": {}, "v:3": {}}}});

@@ -1,4 +1,4 @@
-//! `metadata.managedFields`: who owns which fields, read and written.
+//! Reads and writes `metadata.managedFields`, which records which manager owns which fields.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/internal/managedfields.go`.
 
@@ -13,7 +13,8 @@ use crate::status::{MAX_PATH_BYTES, shown};
 pub(super) const APPLY: &str = "Apply";
 pub(super) const UPDATE: &str = "Update";
 
-/// The identity of a field manager. An applier keeps its fields when it applies in another API version.
+/// The identity of a field manager. The API version is not part of the identity of a manager that uses server-side apply, so it keeps its
+/// fields when it applies in another version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Manager {
     pub(super) name: String,
@@ -163,7 +164,8 @@ fn text<'a>(entry: &'a Value, name: &str) -> &'a str {
     entry.text(&[name])
 }
 
-/// Whether a client asks to forget all ownership: an empty list, or one empty entry.
+/// Returns whether the `managedFields` that a client sent request a reset of all field ownership: the list is empty, or has exactly one
+/// empty entry.
 pub(super) fn is_reset(list: Option<&Value>) -> bool {
     match list.and_then(Value::as_array).map(Vec::as_slice) {
         Some([]) => true,

@@ -144,7 +144,7 @@ fn items(node: impl TypeRef, live: &[Value], config: &[Value]) -> Result<Vec<Val
     Ok(out)
 }
 
-/// The object without the fields of `set`. Containers that lose everything stay, empty.
+/// Returns `value` without the fields in `set`. A list or map that loses all its entries is kept, empty.
 pub(super) fn remove(node: impl TypeRef, value: &Value, set: &FieldSet) -> Value {
     match (node.shape(value), value) {
         (Shape::List { atomic: false }, Value::Array(items)) => {

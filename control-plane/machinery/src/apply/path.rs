@@ -10,7 +10,7 @@ use serde_json::{Map, Number, Value};
 
 use crate::status::{MAX_PATH_BYTES, go_quote, shown};
 
-/// A scalar that names a list item.
+/// A scalar value that identifies an item of a list.
 #[derive(Clone, Debug)]
 pub enum Scalar {
     Number(Number),
@@ -23,7 +23,7 @@ pub enum Scalar {
 pub enum PathElement {
     /// A field of a struct or an entry of a map.
     Field(String),
-    /// An item of a list of type map, by its keys, sorted by name.
+    /// An item of a list with the list type `map`. It is identified by the names and values of its key fields, sorted by name.
     Key(Vec<(String, Scalar)>),
     /// A member of a set.
     Value(Scalar),
@@ -139,7 +139,7 @@ impl PathElement {
         }
     }
 
-    /// Reads a key of `fieldsV1`; `Ok(None)` for kinds of elements that are not known, which are dropped.
+    /// Parses a key of `fieldsV1`. Returns `Ok(None)` for an unknown kind of path element, which is then dropped.
     pub(super) fn decode(text: &str) -> Result<Option<PathElement>, String> {
         let Some((kind, rest)) = text.split_once(':').filter(|(kind, _)| kind.len() == 1) else {
             return Err(format!("missing colon: {text}"));

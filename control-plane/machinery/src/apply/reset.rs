@@ -1,14 +1,15 @@
-//! The fields that a write to a resource never changes, so that no manager comes to own them through it. A write to the object itself
-//! leaves its status alone, and a write to its `status` leaves the rest alone.
+//! The reset fields: those that a write to a resource or subresource never changes, so that no field manager comes to own them through that
+//! write. By default, a write to the object itself leaves its status unchanged, and a write to its `status` leaves the rest unchanged.
 //!
-//! The sets are upstream's. A table lists the kinds that differ from this rule.
+//! The field sets match upstream's. A table lists the kinds that differ from the default.
 
 use std::sync::LazyLock;
 
 use super::FieldSet;
 use crate::kind::Kind;
 
-/// An exception to the default rule for reset fields: group, kind, subresource, and the fields that a write to it resets.
+/// An exception to the default rule for which fields a write leaves unchanged (its reset fields). It holds the group, the kind, the
+/// subresource, and the fields that a write to that subresource leaves unchanged.
 type Row = (&'static str, &'static str, &'static str, FieldSet);
 
 static ROWS: LazyLock<[Row; 6]> = LazyLock::new(|| {
@@ -56,7 +57,8 @@ const STATUS_RESETS_METADATA: &[&str] = &[
     "storagemigration.k8s.io",
 ];
 
-/// The fields that a write of `subresource` (empty for the object itself) of a kind never changes.
+/// Returns the fields that a write to `subresource` of this kind never changes, such as `spec` for `status`. An empty `subresource` means a
+/// write to the object itself.
 pub fn reset_fields(kind: &Kind, subresource: &str) -> &'static FieldSet {
     let row = ROWS.iter().find(|(group, name, part, _)| {
         *name == kind.kind && *part == subresource && *group == kind.group
@@ -83,7 +85,7 @@ mod tests {
     use crate::kind::KindTable;
 
     #[test]
-    fn reset_fields_follow_the_default_rule_and_its_exceptions() {
+    fn each_kind_and_subresource_has_the_expected_fields_that_a_write_leaves_unchanged() {
         let table = KindTable::builtin();
         for (group, kind, subresource, expect) in [
             ("apps", "ReplicaSet", "", r#"{"f:status":{}}"#),

@@ -1,4 +1,5 @@
-//! Translates the owners of a replica count between an object and its Scale, on which a write to `scale` is tracked.
+//! Copies the field managers that own the replica count between an object and its Scale. This is needed because a write to the subresource
+//! `scale` is tracked in the Scale's `managedFields`.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/scalehandler.go`.
 
@@ -12,16 +13,18 @@ use crate::meta::ObjectExt;
 const SCALE_VERSION: &str = "autoscaling/v1";
 const REPLICAS: &[&str] = &["spec", "replicas"];
 
-/// The owners of the replica count of one resource.
+/// Tracks which field managers own the replica count of one resource, for its `scale` subresource.
 pub struct ScaleHandler<'a> {
     /// The API version in which the request addresses the object.
     pub api_version: &'a str,
-    /// Returns the replica count's field in an API version: an empty set if it has no `scale`, and `None` if the version is unknown.
+    /// A function that returns the field set with the replica count's field in a given API version. It returns an empty set if that version
+    /// has no `scale` subresource, and `None` if the version is unknown.
     pub replicas: &'a dyn Fn(&str) -> Option<FieldSet>,
 }
 
 impl ScaleHandler<'_> {
-    /// Gives `scale` the managers that own the replica count of `object`. If there are none, updates of the Scale are not tracked.
+    /// Sets the `managedFields` of `scale` to the field managers that own the replica count of `object`. If there are none, field ownership
+    /// is not tracked for updates of the Scale.
     pub fn copy_to_scale(&self, object: &Value, scale: &mut Value) {
         let mut owners = Managers::new();
         for (manager, owned) in managers_of(object) {
@@ -38,10 +41,11 @@ impl ScaleHandler<'_> {
         put_managed_fields(scale, &owners);
     }
 
-    /// Gives the replica count of `object` the owners that it has in `scale`. As upstream, their new entries have no time.
+    /// Copies the ownership of the replica count from the `managedFields` of `scale` to those of `object`. As in upstream, the new entries
+    /// have no timestamp.
     ///
-    /// Upstream moves the count of an updater that still owns it into a second entry with the same identity, which its next write drops.
-    /// Here that updater's entry stays as it is.
+    /// If a manager that writes by Update still owns the count, upstream moves the count into a second entry with the same identity, which
+    /// the next write drops. Here that manager's entry stays as it is.
     pub fn copy_to_object(&self, scale: &Value, object: &mut Value) {
         let in_scale = managers_of(scale);
         let mut new_owners = in_scale.clone();
@@ -79,7 +83,7 @@ impl ScaleHandler<'_> {
     }
 }
 
-/// Invalid entries count as none, as in any other update.
+/// Decodes the managers in an object's `managedFields`. If the entries are invalid, the result is empty, as in any other update.
 fn managers_of(object: &Value) -> Managers {
     managed::decode(object.field(&["metadata", "managedFields"])).unwrap_or_default()
 }

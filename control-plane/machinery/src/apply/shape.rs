@@ -1,4 +1,4 @@
-//! How values merge: what the schema says of a location in an object, in the terms of structured merge.
+//! Describes how the value at a location in an object is merged according to its schema, in the terms of upstream's structured-merge-diff.
 //!
 //! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/schema`.
 
@@ -9,7 +9,7 @@ use crate::schema::{DefinitionForm, Field, ListId, ListType, MapType, Schema, Ty
 
 /// The type at one location in an object. This is all that server-side apply needs to know about an object's type.
 pub trait TypeRef: Copy {
-    /// Returns the merge structure at this location. A `value` that does not match the type does not change it.
+    /// Returns how values of this type are structured for merging. If `value` does not match the type, it has no effect on the result.
     fn shape(self, value: &Value) -> Shape;
 
     /// Returns whether this type is a struct with a field called `name`.
@@ -68,7 +68,8 @@ pub struct Node {
     schema: &'static Schema,
     ty: Option<Type>,
     map_type: Option<MapType>,
-    /// For lists that declare no list type: whether the patch strategy makes them associative, and by which key.
+    /// The merge behavior of a list that declares no list type. It is `None` unless the list's patch strategy makes it associative. The
+    /// inner value is the merge key, if there is one.
     merge_key: Option<Option<&'static str>>,
 }
 

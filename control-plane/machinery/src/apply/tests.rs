@@ -254,7 +254,7 @@ fn lists_merge_by_their_keys() {
 }
 
 #[test]
-fn apply_tracks_sets_atomic_maps_and_ports_with_defaulted_keys() {
+fn apply_tracks_set_items_and_ports_individually_and_an_atomic_map_as_one_field() {
     let mut scenario = Scenario::new("", "v1", "Service");
     scenario
         .apply("one", json!({"metadata": {"finalizers": ["x/1"]}, "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}), false)
@@ -411,7 +411,7 @@ fn server_set_fields_survive_migration_from_client_side_apply() {
 }
 
 #[test]
-fn oldest_update_entries_of_managed_fields_are_merged() {
+fn oldest_update_entries_in_managed_fields_are_merged_into_one_when_there_are_too_many() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     for index in 0..14 {
         scenario.update(&format!("m{index:02}"), "", |object| {

@@ -28,8 +28,8 @@ pub fn managed_fields_after_create(
     )
 }
 
-/// Returns the stored `managedFields` `list` as changed by an update, ignoring the lists in `live` and `new`. Returns `None` if the caller
-/// must fall back to [`update_managed_fields`](super::update_managed_fields).
+/// Returns the stored `managedFields` JSON `list` as it is after an update from `live` to `new`. The `managedFields` inside `live` and
+/// `new` are ignored. Returns `None` if the caller must fall back to [`update_managed_fields`](super::update_managed_fields).
 pub fn managed_fields_after_update<'l>(
     writer: &FieldManager<'_, impl ObjectType>,
     list: &'l [u8],
@@ -44,7 +44,8 @@ pub fn managed_fields_after_update<'l>(
     edited(writer, list, set, &changed.removed).map(Cow::Owned)
 }
 
-/// Edits the `managedFields` list so that only the writer owns the fields in `set`, and nobody owns those in `removed`.
+/// Returns a copy of the `managedFields` JSON `list` in which only `writer` owns the fields in `set`, and no manager owns those in
+/// `removed`. Returns `None` if the list cannot be edited as text.
 fn edited(
     writer: &FieldManager<'_, impl ObjectType>,
     list: &[u8],
@@ -84,7 +85,7 @@ fn edited(
     (!entries.is_empty()).then_some(out)
 }
 
-/// A `managedFields` entry in the request's API version. Entries sort in the order of that list.
+/// A `managedFields` entry in the request's API version. The derived ordering is the order of the entries in `managedFields`.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry<'a> {
     updates: bool,

@@ -19,7 +19,7 @@ use crate::meta::ObjectExt;
 
 /// The maximum number of `Update` entries in an object's `managedFields`. Older entries are merged into one.
 pub(super) const MAX_UPDATE_MANAGERS: usize = 10;
-/// The manager of merged old entries.
+/// The manager name of the `managedFields` entry into which the oldest `Update` entries are merged when an object has too many.
 const OLD_ENTRIES_MANAGER: &str = "ancient-changes";
 
 /// Fields that nobody owns: the object's identity and what the server alone sets.
@@ -234,7 +234,7 @@ pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
     }
 }
 
-/// Merges the oldest `Update` entries, per API version, until their number is within the limit.
+/// Merges the oldest `Update` entries of `managedFields`, per API version, until at most `MAX_UPDATE_MANAGERS` of them remain.
 fn capped(mut managers: Managers) -> Managers {
     let mut updates: Vec<Manager> = managers
         .keys()
@@ -282,7 +282,8 @@ mod tests {
     use super::*;
     use crate::schema::Schema;
 
-    /// Small Services: labels are a map, ports a list with keys, the selector is owned as a whole.
+    /// Generates small random Services. They cover three kinds of field ownership: the labels are a map, the ports are a keyed list, and
+    /// the selector is owned as a whole.
     fn service() -> impl Strategy<Value = Value> {
         let words = || proptest::collection::btree_map("[ab]", "[xy]", 0..3);
         let ports = proptest::collection::btree_map(80..83, "[xy]", 0..3);
@@ -302,7 +303,7 @@ mod tests {
     proptest! {
             /// The fast path gives the same result as comparing all fields of all managers.
             #[test]
-            fn the_fast_path_agrees_with_the_full_comparison(
+            fn fast_path_computes_the_same_managed_fields_as_the_full_comparison(
                 writes in proptest::collection::vec(("[ab]", service()), 2..6),
             ) {
                 let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");

@@ -30,7 +30,7 @@ pub(super) enum ConflictPolicy<'a> {
     Only(&'a FieldSet),
 }
 
-/// Works out the ownership after one write.
+/// Computes which manager owns which fields after one write.
 pub(super) struct Updater<'w, 'a, T>(pub(super) &'w FieldManager<'a, T>);
 
 /// An API version in which a manager's field paths are expressed.
@@ -56,7 +56,8 @@ impl<P: TypeRef> Version<'_, P> {
 }
 
 impl<'a, T: ObjectType> Updater<'_, 'a, T> {
-    /// Records that `manager` turned `live` into `new`.
+    /// Returns `managers` updated for a non-apply write in which `manager` changed the object from `live` to `new`. That manager takes
+    /// ownership of the fields that it added or modified.
     pub(super) fn update(
         &self,
         live: &Value,
@@ -104,7 +105,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok((new, managers))
     }
 
-    /// How a manager's version relates to the request's.
+    /// Returns how `api_version`, the API version of a field manager's entry, relates to the API version of the request.
     pub(super) fn version(&self, api_version: &str) -> OtherVersion<T> {
         match self.0.versions {
             Some(versions) if api_version != self.0.api_version => versions.find(api_version),
@@ -127,7 +128,8 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         }
     }
 
-    /// The version in which the fields of a manager of `api_version` are named; `None` if it was removed.
+    /// Returns the API version, with its schema, in which to interpret the field set of a manager that wrote in `api_version`. Returns
+    /// `None` if that API version has been removed.
     fn resolve<'v>(&self, api_version: &'v str) -> Option<Version<'v, T::TypeRef>>
     where
         'a: 'v,

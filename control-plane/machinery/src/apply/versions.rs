@@ -1,11 +1,11 @@
-//! The other API versions of a kind, as field ownership needs them.
+//! The interface through which field ownership handles the other API versions of a kind.
 //!
-//! A manager's fields are paths in the version that it wrote. Another version may have other names for them, so objects are
-//! converted to the manager's version before they are compared or pruned.
+//! A manager's fields are paths in the version that it wrote. Another version may have other names for them, so objects are converted to
+//! the manager's version before they are compared or pruned.
 
 use serde_json::Value;
 
-/// How a version relates to that of the request.
+/// How the API version that a field manager wrote in relates to the API version of the request.
 #[derive(Clone, Copy, Debug)]
 pub enum OtherVersion<T> {
     /// Objects have the same fields in this version as in the request's.
@@ -16,7 +16,7 @@ pub enum OtherVersion<T> {
     Removed,
 }
 
-/// The versions of a kind.
+/// Looks up the API versions of a kind, and converts objects between them.
 pub trait Versions<T> {
     /// Looks up how an API version other than the request's relates to it.
     fn find(&self, api_version: &str) -> OtherVersion<T>;

@@ -1,4 +1,4 @@
-//! Walks over one object: which fields it states, and whether it fits its schema.
+//! Walks over one object, to collect the fields that it sets and to check that it matches its schema.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::path::PathElement;
 use super::shape::{Shape, TypeRef};
 use crate::status::{MAX_SHOWN_BYTES, shown};
 
-/// Every field that the object states: leaves, items of associative lists, entries of maps, empty structs.
+/// Returns the set of all fields that `value` specifies: leaf fields, items of associative lists, entries of maps, and empty structs.
 pub(super) fn fields_of(node: impl TypeRef, value: &Value) -> FieldSet {
     collect(node, value).below
 }

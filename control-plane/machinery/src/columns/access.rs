@@ -1,4 +1,5 @@
-//! Table columns of role bindings and the certificate kinds. Roles themselves show name and creation time.
+//! The table columns of role bindings and of the certificate kinds. Roles have no columns of their own, and show only their name and
+//! creation time.
 
 use serde_json::Value;
 

@@ -24,7 +24,7 @@ pub(super) fn age(object: &Value, now: Timestamp) -> Value {
     since(object.creation_timestamp(), now).into()
 }
 
-/// The time since an instant.
+/// Formats the time from `time` to `now` as an age for a table cell, or as unknown if `time` cannot be parsed.
 pub(super) fn since(time: &str, now: Timestamp) -> String {
     match parse_time(time) {
         Ok(time) => human_duration(time, now),
@@ -44,7 +44,7 @@ pub(super) fn text(object: &Value, path: &[&str]) -> Value {
     object.text(path).into()
 }
 
-/// The number at a path, 0 where it is missing.
+/// Returns the number at `path` in `object`, or 0 if it is missing.
 pub(super) fn number(object: &Value, path: &[&str]) -> Value {
     count(object, path).into()
 }
@@ -53,7 +53,7 @@ pub(super) fn count(object: &Value, path: &[&str]) -> i64 {
     object.number(path).unwrap_or_default()
 }
 
-/// The number or text at a path as it stands, or `otherwise`.
+/// Returns the object's value at `path` unchanged as a cell, or `otherwise` if the value is missing.
 pub(super) fn value_or(object: &Value, path: &[&str], otherwise: &str) -> Value {
     object
         .field(path)
@@ -61,7 +61,7 @@ pub(super) fn value_or(object: &Value, path: &[&str], otherwise: &str) -> Value 
         .unwrap_or_else(|| otherwise.into())
 }
 
-/// The number or text at a path as text, or `otherwise`.
+/// Returns the number or string at `path` in `object` as text, or `otherwise` if there is no value at `path`.
 pub(super) fn shown_or(object: &Value, path: &[&str], otherwise: &str) -> String {
     match object.field(path) {
         Some(Value::String(text)) => text.clone(),
@@ -111,7 +111,7 @@ pub(super) fn labels(labels: Option<&Map<String, Value>>) -> Value {
     pairs.join(",").into()
 }
 
-/// A `LabelSelector` as a query string, `<none>` where it has no terms.
+/// Returns the table cell for the `LabelSelector` at `path`: the selector in query syntax, or `<none>` if it is empty.
 pub(super) fn selector(object: &Value, path: &[&str]) -> Value {
     match LabelSelector::from_object(object.field(path)) {
         Ok(selector) => match selector.to_string() {

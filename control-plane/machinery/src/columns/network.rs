@@ -80,7 +80,7 @@ fn parent(address: &Value) -> String {
     )
 }
 
-/// Addresses that a load balancer gave, sorted.
+/// Returns the IP addresses or host names in the object's `status.loadBalancer.ingress`, sorted and without duplicates.
 pub(super) fn balancer_addresses(object: &Value) -> Vec<&str> {
     let ingress = object.list(&["status", "loadBalancer", "ingress"]).iter();
     let mut addresses: Vec<&str> = ingress

@@ -65,7 +65,8 @@ struct Summary<'p> {
     reason: String,
     ready: usize,
     restarts: i64,
-    /// When a container last ended before a restart; RFC 3339 in UTC sorts as text.
+    /// The latest time at which one of the pod's containers terminated before a restart. It is an RFC 3339 time in UTC, so such times can
+    /// be compared as strings.
     last_restart: &'p str,
 }
 

@@ -1,13 +1,14 @@
-//! Aggregated discovery: all groups in one document, so that a client asks twice instead of once per group.
+//! Aggregated discovery, which describes all API groups at once. A client needs only two requests, to `/api` and `/apis`, instead of one
+//! per group.
 
 use serde::Serialize;
 
 use super::{strings, subresources_of, verb_names, verbs_of};
 use crate::kind::{Kind, KindTable};
 
-/// `apiVersion` of the document that current clients ask for.
+/// The `apiVersion` of the aggregated discovery document that current clients request.
 pub const AGGREGATED_V2: &str = "apidiscovery.k8s.io/v2";
-/// `apiVersion` of the same document for older clients.
+/// The `apiVersion` of the aggregated discovery document for older clients.
 pub const AGGREGATED_V2BETA1: &str = "apidiscovery.k8s.io/v2beta1";
 
 /// Builds the aggregated discovery document at `/api`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.

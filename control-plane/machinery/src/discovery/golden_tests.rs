@@ -1,10 +1,10 @@
-//! Compares discovery with what Kubernetes 1.36 returns, where that data is at hand.
+//! Compares the discovery documents with those that Kubernetes 1.36 returns. The tests are skipped if that external test data is missing.
 
 use serde_json::Value;
 
 use super::*;
 
-/// Golden discovery documents, or `None` where the directory is absent.
+/// Reads the golden discovery document `file` from the external test data. Returns `None` if it is not available.
 fn golden(file: &str) -> Option<Value> {
     let folder = testbed_core::skip::outside_data("kubernetes/discovery")?;
     let text = std::fs::read(folder.join(file)).ok()?;
@@ -105,7 +105,7 @@ fn discovery_of_a_single_group_matches_upstream() {
 }
 
 #[test]
-fn metrics_are_served_as_metrics_server_serves_them() {
+fn discovery_lists_the_same_metrics_api_resources_as_metrics_server() {
     let document = api_resource_list(&KindTable::builtin(), "metrics.k8s.io", "v1beta1");
     let found = serde_json::to_value(document.expect("served")).expect("plain data");
     let resource = |name: &str, namespaced: bool, kind: &str| {

@@ -8,10 +8,10 @@ use std::ops::Range;
 
 /// Lines shown before and after a change.
 const CONTEXT: usize = 3;
-/// The number of lines from which frequent lines are no longer used to start a match.
+/// If the new text has at least this many lines, the diff does not start a match at a line that occurs frequently in it.
 const POPULAR_FROM: usize = 200;
-/// The maximum number of lines and pairs of equal lines that are examined. The rest then counts as different. Ordinary objects need
-/// thousands.
+/// The limit on the work of a diff, counted as the lines plus the pairs of equal lines that it examines. Whatever is left at the limit is
+/// shown as different. Ordinary objects need some thousands.
 const PAIRS_LIMIT: usize = 4_000_000;
 
 /// A run of `size` equal lines, which starts at line `a` of the old text and at line `b` of the new one.
@@ -22,7 +22,7 @@ struct Run {
     size: usize,
 }
 
-/// The diff without a header; empty for equal texts.
+/// Returns the unified diff of two texts without its header, or an empty string if they are equal.
 pub(super) fn unified(old: &str, new: &str) -> String {
     let (a, b): (Vec<&str>, Vec<&str>) = (old.split('\n').collect(), new.split('\n').collect());
     let runs = Matcher::new(&a, &b).runs();

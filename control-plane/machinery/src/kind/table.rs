@@ -57,7 +57,7 @@ pub struct KindConflict {
 }
 
 impl KindTable {
-    /// The built-in kinds that this process's features serve.
+    /// Returns the table of the built-in kinds that are served with this process's Kubernetes version and feature gates.
     pub fn builtin() -> KindTable {
         Self::of(features::current())
     }
@@ -68,7 +68,7 @@ impl KindTable {
         Self::from_rows(kinds.filter(|kind| kind.is_served(features)))
     }
 
-    /// The built-in kinds of all supported versions, whatever their gates.
+    /// Returns the built-in kinds of all supported Kubernetes versions, regardless of their feature gates.
     pub fn all() -> KindTable {
         Self::from_rows(crate::kinds::all(Features::of(KubernetesVersion::NEWEST)))
     }
@@ -87,19 +87,21 @@ impl KindTable {
         rows.find(|row| row.plural == plural && row.serves(version))
     }
 
-    /// The kind with this plural name, whatever versions are served; where they differ, the row that was added first.
+    /// Returns the kind in `group` with this plural name, in any version. If the table has separate entries for different versions of the
+    /// kind, it returns the one that was added first.
     pub fn group_resource(&self, group: &str, plural: &str) -> Option<&Arc<Kind>> {
         let mut rows = self.groups.get(group)?.iter();
         rows.find(|row| row.plural == plural)
     }
 
-    /// The kind of this name; where its versions differ, the row that was added first.
+    /// Returns the kind with this name in `group`. If the table has separate entries for different versions of the kind, it returns the one
+    /// that was added first.
     pub fn kind(&self, group: &str, kind: &str) -> Option<&Arc<Kind>> {
         let mut rows = self.groups.get(group)?.iter();
         rows.find(|row| row.kind == kind)
     }
 
-    /// All rows, in the order in which they were added.
+    /// Returns all kinds in the table, in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Kind>> {
         self.rows.iter()
     }
@@ -135,7 +137,7 @@ impl KindTable {
         versions
     }
 
-    /// Kinds served in a group and version, by plural name.
+    /// Returns the kinds that are served in a group and version, sorted by plural name.
     pub fn in_version(&self, group: &str, version: &str) -> Vec<&Arc<Kind>> {
         let rows = self.groups.get(group).into_iter().flatten();
         let mut kinds: Vec<&Arc<Kind>> = rows.filter(|kind| kind.serves(version)).collect();
@@ -147,8 +149,8 @@ impl KindTable {
     ///
     /// # Errors
     ///
-    /// Fails if the group already has one of these versions of the kind, or pairs its kind or plural name differently. Remove that kind
-    /// first to replace it.
+    /// Fails if the group already has one of these versions of the kind. Also fails if the group has a kind with the same name but another
+    /// plural, or with the same plural but another name. To replace a kind, remove it first.
     pub fn insert(&mut self, kind: impl Into<Arc<Kind>>) -> Result<Arc<Kind>, KindConflict> {
         let kind = kind.into();
         let rows = self.groups.entry(kind.group.to_string()).or_default();
@@ -183,8 +185,8 @@ impl KindTable {
     }
 }
 
-/// Sort key of a version name, the preferred one being the greatest: stable after beta after alpha, by number; other names
-/// are lower still.
+/// Returns the sort key of an API version's name. The preferred version has the greatest key: stable versions rank above beta, and beta
+/// above alpha, each ordered by number. Names of any other form rank lowest.
 pub fn version_priority(version: &str) -> impl Ord + use<> {
     let parse = || -> Option<(u8, u32, u32)> {
         let rest = version.strip_prefix('v')?;
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_ordered_as_upstream() {
+    fn api_versions_are_sorted_in_the_same_priority_order_as_upstream() {
         let mut versions = [
             "v1alpha1",
             "v1",

@@ -54,7 +54,7 @@ impl fmt::Display for Verb {
 pub struct Verbs(u8);
 
 impl Verbs {
-    /// All verbs, as a stored resource offers them.
+    /// The set of all verbs, which a stored resource supports.
     pub const ALL: Verbs = Verbs(0xff);
     /// Only `create`: the verbs of kinds that are not stored, such as reviews.
     pub const CREATE: Verbs = Verbs::of(&[Verb::Create]);
@@ -81,7 +81,7 @@ impl Verbs {
         self.0 & (1 << verb as u8) != 0
     }
 
-    /// The verbs in discovery's order.
+    /// Iterates over the verbs of this set, in the order in which discovery lists them.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL
             .into_iter()

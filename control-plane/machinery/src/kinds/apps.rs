@@ -1,4 +1,4 @@
-//! Workloads: `apps`, `batch`, `autoscaling`.
+//! The built-in workload kinds, of the API groups `apps`, `batch` and `autoscaling`.
 
 use features::{Features, Gate};
 

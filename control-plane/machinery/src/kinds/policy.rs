@@ -1,4 +1,4 @@
-//! Network and availability: `networking.k8s.io`, `discovery.k8s.io`, `policy`.
+//! The kinds of the API groups for networking and availability: `networking.k8s.io`, `discovery.k8s.io` and `policy`.
 
 use super::row::{cluster, namespaced};
 use crate::kind::Kind;

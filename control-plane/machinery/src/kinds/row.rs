@@ -8,7 +8,7 @@ use crate::kind::{
     FieldSelectorErrors, Kind, STORAGE_ROOT, SelectableField, Subresource, Verb, Verbs,
 };
 
-/// A namespaced kind of version v1, stored at `/registry/PLURAL`, with every verb.
+/// Returns a namespaced kind of version v1 that is stored at `/registry/PLURAL` and supports every verb.
 pub(super) fn namespaced(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
     row(group, kind, plural, true)
 }
@@ -69,7 +69,7 @@ impl Kind {
         self
     }
 
-    /// Applies `change` only if `holds`.
+    /// Applies `change` to the kind if `holds` is true, and otherwise returns the kind unchanged.
     pub(super) fn when(self, holds: bool, change: impl FnOnce(Kind) -> Kind) -> Kind {
         if holds { change(self) } else { self }
     }
@@ -103,7 +103,7 @@ impl Kind {
         self
     }
 
-    /// Adds a subresource whose body is of the parent's group and version.
+    /// Adds the subresource `name`, whose body has the kind `kind` in the same API group and version as the parent resource.
     pub(super) fn sub(mut self, name: &'static str, kind: &'static str, verbs: Verbs) -> Kind {
         self.subresources.push(Subresource {
             name: name.into(),
@@ -115,7 +115,7 @@ impl Kind {
         self
     }
 
-    /// Adds a subresource whose body is of another group.
+    /// Adds a subresource whose body has a kind from another API group, such as the `Scale` of `autoscaling/v1`.
     pub(super) fn sub_of(
         mut self,
         name: &'static str,
@@ -183,8 +183,8 @@ impl Kind {
         self
     }
 
-    /// Sets the version for discovery's storage version hash, for a kind whose hash upstream names an earlier version than the one stored
-    /// here.
+    /// Sets the API version from which the `storageVersionHash` in discovery is computed. This is needed for a kind that upstream hashes
+    /// with an earlier version than the one that is stored here.
     pub(super) fn hashed_as(mut self, version: &'static str) -> Kind {
         self.hash_version = Some(version.into());
         self

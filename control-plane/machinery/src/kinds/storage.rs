@@ -1,4 +1,4 @@
-//! Volumes: `storage.k8s.io`.
+//! The built-in kinds of the API group `storage.k8s.io`.
 
 use super::row::{cluster, namespaced};
 use crate::kind::Kind;

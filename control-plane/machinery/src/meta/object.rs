@@ -172,7 +172,7 @@ fn existing<'v>(value: &'v mut Value, path: &[&str]) -> Option<&'v mut Map<Strin
     })
 }
 
-/// The owner that controls an object, if one does.
+/// Returns the object's owner reference that has `controller: true`, if there is one.
 pub fn controller_of(object: &Value) -> Option<&Value> {
     object
         .owner_references()

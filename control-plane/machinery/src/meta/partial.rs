@@ -148,7 +148,7 @@ pub struct OwnerReference<'a> {
 }
 
 impl<'a> OwnerReference<'a> {
-    /// Borrows an owner reference that is already parsed.
+    /// Creates an `OwnerReference` that borrows its fields from the parsed JSON value `owner`.
     pub fn of(owner: &'a Value) -> OwnerReference<'a> {
         OwnerReference {
             api_version: owner.text(&["apiVersion"]).into(),
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_is_read_and_the_rest_skipped() {
+    fn partial_object_parses_the_metadata_and_skips_the_rest_of_the_object() {
         let bytes = br#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"web","labels":{"app":"a\"b"},"finalizers":null,
             "ownerReferences":[{"kind":"ReplicaSet","uid":"u","controller":true}],"generation":3,"deletionTimestamp":null},
             "spec":{"containers":[{"name":"x"}]}}"#;

@@ -1,6 +1,6 @@
 //! Validation of metadata, which is the same for every kind.
 //!
-//! The rule for names is the kind's own and handed in. Follows upstream's `apimachinery/pkg/api/validation`.
+//! Each kind has its own rule for names, which the caller passes in. This module follows upstream's `apimachinery/pkg/api/validation`.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/validation/objectmeta.go`.
 
@@ -13,7 +13,7 @@ use super::{ObjectExt, OwnerReference, PartialMeta};
 use crate::names::{dns_label_errors, label_value_errors, qualified_name_errors};
 use crate::status::{FieldError, FieldErrors, FieldPath, MAX_PATH_BYTES, shown};
 
-/// Bytes that all annotations of an object may have together.
+/// The maximum total size of an object's annotations, in bytes.
 pub const TOTAL_ANNOTATION_SIZE_LIMIT: usize = 256 * 1024;
 
 const ORPHAN: &str = "orphan";
@@ -90,7 +90,7 @@ pub fn validate_meta_create(
     errors
 }
 
-/// Errors in the metadata of an update. Both objects have their resourceVersion.
+/// Validates the metadata of an update from `old` to `object`, and returns the errors. Both objects must have their resourceVersion set.
 pub fn validate_meta_update(object: &Value, old: &Value) -> FieldErrors {
     let meta = PartialMeta::of(object);
     let old_meta = PartialMeta::of(old);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_about_many_controller_references_stay_small() {
+    fn validation_errors_stay_small_for_an_object_with_many_controller_references() {
         let owner = |n: usize| json!({"apiVersion": "v1", "kind": "A", "name": format!("{n}"), "uid": "1", "controller": true});
         let owners: Vec<Value> = (0..30_000).map(owner).collect();
         let object =

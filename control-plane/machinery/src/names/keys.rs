@@ -1,4 +1,4 @@
-//! Checks of names that stand inside objects: keys of ConfigMaps, ports, environment variables, HTTP headers.
+//! Validates names that occur inside objects: ConfigMap keys, and the names of ports, environment variables and HTTP headers.
 
 use super::{MAX_SUBDOMAIN_LENGTH, regex_error, too_many_characters};
 
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_names_inside_objects_are_validated() {
+    fn invalid_config_map_keys_port_names_port_numbers_and_env_var_names_are_rejected() {
         assert!(config_map_key_errors("app.conf").is_empty());
         assert_eq!(config_map_key_errors("..x"), ["must not start with '..'"]);
         assert_eq!(config_map_key_errors("a/b").len(), 1);

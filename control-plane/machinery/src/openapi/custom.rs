@@ -31,14 +31,16 @@ pub fn custom_definition_name(group: &str, version: &str, kind: &str) -> String 
     format!("{}.{version}.{kind}", domain.join("."))
 }
 
-/// The published description about a field of a built-in type. It is looked up in packed text: cache the result.
+/// Returns the OpenAPI description of a field of a built-in type. The lookup unpacks the stored descriptions, so callers should cache the
+/// result.
 pub fn field_description(definition: &str, field: &str) -> Option<String> {
     let mut text = super::descriptions::Descriptions::load().definition(definition);
     text.fields.remove(field)
 }
 
 impl CustomKind<'_> {
-    /// Converts this custom kind to a `Kind`, which offers the same operations as any built-in kind with its subresources.
+    /// Converts this custom kind to a `Kind`. The result supports the same operations as a built-in kind, and has the `status` and `scale`
+    /// subresources if the CRD enables them.
     fn row(&self) -> Kind {
         let table = KindTable::builtin();
         let like = table.kind("apps", "Deployment");

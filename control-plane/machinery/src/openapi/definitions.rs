@@ -19,7 +19,7 @@ pub(super) enum Dialect {
     V3,
 }
 
-/// Writes definitions of one document.
+/// Writes the schema definitions of one OpenAPI document.
 pub(super) struct Writer<'a> {
     schema: &'a Schema,
     dialect: Dialect,
@@ -29,7 +29,7 @@ pub(super) struct Writer<'a> {
     descriptions: Descriptions,
 }
 
-/// The definition that a type refers to, if it does.
+/// Returns the OpenAPI definition that the type `ty`, or its element type, refers to. Returns `None` if it refers to no definition.
 pub(super) fn reference(schema: &Schema, ty: Type) -> Option<TypeId> {
     match ty {
         Type::Struct(id) => Some(id),
@@ -43,7 +43,7 @@ pub(super) fn reference(schema: &Schema, ty: Type) -> Option<TypeId> {
     }
 }
 
-/// A reference to a definition.
+/// Returns the `$ref` value that points to the definition `name` in this OpenAPI dialect.
 pub(super) fn pointer(dialect: Dialect, name: &str) -> String {
     match dialect {
         Dialect::V2 => format!("#/definitions/{name}"),
@@ -65,7 +65,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The schema of a definition.
+    /// Returns the OpenAPI schema of the type definition `id`.
     pub(super) fn definition(&self, id: TypeId) -> Value {
         let definition = self.schema.definition(id);
         let text = self.text(definition);

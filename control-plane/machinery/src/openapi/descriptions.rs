@@ -71,7 +71,8 @@ pub(super) struct DefinitionText {
     pub(super) fields: HashMap<String, String>,
 }
 
-/// A number that changes with the descriptions: the checksum in the packed data's trailer.
+/// Returns a number that changes whenever the embedded OpenAPI descriptions change. It is the checksum in the trailer of their compressed
+/// data.
 pub(super) fn fingerprint() -> u64 {
     PACKED
         .last_chunk::<8>()

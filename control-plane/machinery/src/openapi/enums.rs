@@ -1,4 +1,4 @@
-//! The values that fields of built-in types take, as `kubectl explain` lists them (see `data/README.md`).
+//! The allowed values of the enum fields of built-in types, as `kubectl explain` lists them (see `data/README.md`).
 
 use std::collections::HashMap;
 
@@ -24,7 +24,8 @@ fn values() -> &'static Values {
     })
 }
 
-/// Adds `enum` to the schema of a field, or to that of its items or entries.
+/// Adds the field's allowed values, if it has a fixed set, to its OpenAPI schema as `enum`. For a list or map, they are added to the schema
+/// of its items or values.
 pub(super) fn add(definition: &'static str, field: &'static str, schema: &mut Map<String, Value>) {
     let Some(values) = values().get(&(definition, field)) else {
         return;

@@ -198,7 +198,7 @@ impl PathItem {
     }
 }
 
-/// All paths of a kind in a version.
+/// Returns the OpenAPI paths of a kind in one version, each as the URL path and its path item.
 pub(super) fn kind_paths(kind: &Kind, version: GroupVersion<'_>) -> Vec<(String, Value)> {
     let subject = Subject {
         kind,

@@ -257,7 +257,8 @@ pub(super) const DELETE_COLLECTION: &[&str] = &[
     "timeoutSeconds",
 ];
 
-/// Query parameters of a subresource that connects or streams, by the kind that holds its options.
+/// Returns the names of the query parameters of a subresource that connects or streams. `kind` is the kind of its options, such as
+/// `PodExecOptions`.
 pub(super) fn connect(kind: &str) -> &'static [&'static str] {
     match kind {
         "PodExecOptions" => &["command", "container", "stderr", "stdin", "stdout", "tty"],

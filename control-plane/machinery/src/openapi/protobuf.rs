@@ -46,7 +46,7 @@ impl Message {
         self.bytes(field, &message.0);
     }
 
-    /// Writes a `Named…` message, which is a name with a value, as the given field.
+    /// Writes a name and its value as the protobuf field number `field`, wrapped in one of the OpenAPI `Named…` messages.
     fn named(&mut self, field: u64, name: &str, value: Message) {
         let mut named = Message::default();
         named.bytes(1, name.as_bytes());

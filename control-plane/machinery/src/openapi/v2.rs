@@ -58,7 +58,7 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
     )
 }
 
-/// The document as a gnostic `openapi.v2.Document` message
+/// Returns the OpenAPI v2 document encoded as a gnostic `openapi.v2.Document` protobuf message
 /// (`application/com.github.proto-openapi.spec.v2@v1.0+protobuf`).
 pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
     let schema = Schema::global();

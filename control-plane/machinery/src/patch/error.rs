@@ -1,4 +1,4 @@
-//! The errors of applying a JSON patch, with the messages of Go's library.
+//! The errors of applying a JSON patch. Their messages are those of the JSON patch library that upstream uses.
 
 use std::fmt::Display;
 

@@ -1,4 +1,5 @@
-//! Resolves negative list indices in a JSON patch. Go's library counts them from the end of a list: `/args/-1` is the last argument.
+//! Resolves negative list indices in a JSON patch. Upstream's JSON patch library counts them from the end of a list: `/args/-1` is the last
+//! argument.
 
 use std::borrow::Cow;
 
@@ -39,8 +40,8 @@ pub(super) fn resolved<'o>(
     Cow::Owned(operation)
 }
 
-/// Resolves the negative indices in `path`. The last index refers to the list after the operation, and `growth` gives the number of items
-/// that the list gains.
+/// Returns `path` with its negative list indices replaced by indices that count from the start. An index in the last position refers to the
+/// list as it is after the patch operation. `growth` returns the number of items that the operation adds to that list.
 fn resolve(object: &Value, path: &Pointer, growth: impl Fn(&Pointer) -> usize) -> PointerBuf {
     let mut resolved = PointerBuf::new();
     let mut within = Some(object);

@@ -1,5 +1,5 @@
-//! The cases in which Go's JSON patch library is more lenient than RFC 6902. Clients rely on them: operators use a `test` for null to check
-//! that a field is absent.
+//! Handles the cases in which upstream's JSON patch library is more lenient than RFC 6902. Clients rely on them: for example, operators use
+//! a `test` for null to check that a field is absent.
 
 use std::borrow::Cow;
 

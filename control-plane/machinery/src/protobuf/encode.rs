@@ -1,7 +1,8 @@
-//! Encodes a JSON object as a protobuf message using the schema table, byte for byte as Go's generated marshallers do.
+//! Encodes a JSON object as a protobuf message using the schema table. The output is byte for byte that of upstream's generated
+//! marshallers.
 //!
-//! They write every field that is not a pointer, list or map, even if it is empty, in field number order, and maps sorted by key. A value
-//! that does not fit its type is treated as absent.
+//! Those marshallers write fields in the order of their numbers, and maps sorted by key. They write every field that is not a pointer, list
+//! or map, even if it is empty. A value that does not fit its type is treated as absent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -159,7 +160,7 @@ fn value(schema: &Schema, number: u16, ty: Type, json: &Json<'_>, out: &mut Writ
     true
 }
 
-/// Writes the zero value that Go writes for an unset field that is not a pointer.
+/// Writes the zero value that upstream's encoder writes for an unset field whose Go type is not a pointer.
 fn zero(schema: &Schema, number: u16, ty: Type, out: &mut Writer) {
     match ty {
         Type::String | Type::Time | Type::MicroTime => out.field(number, &[]),

@@ -73,12 +73,13 @@ impl ProtobufObject {
         &self.bytes[self.message..end]
     }
 
-    /// The object's `PartialObjectMetadata` as an item of a list.
+    /// Returns the object's metadata encoded as a `PartialObjectMetadata` message without an envelope, for use as a list item.
     pub fn metadata(&self) -> &[u8] {
         &self.bytes[self.message..self.message + self.metadata]
     }
 
-    /// The object's `PartialObjectMetadata` in a version of `meta.k8s.io`: a response's body.
+    /// Returns the object's metadata as a protobuf-encoded `PartialObjectMetadata` of the given `version` of `meta.k8s.io`. The result is a
+    /// complete response body.
     pub fn partial(&self, version: &str) -> Bytes {
         let api_version = META_V1.replace("v1", version);
         let metadata = self.metadata();
@@ -114,7 +115,8 @@ fn first_field(message: &[u8]) -> usize {
     0
 }
 
-/// Prepends an envelope's head to the `length` bytes of its content.
+/// Prepends the header of a Kubernetes protobuf envelope to the `length` bytes of content that are already in `out`. The header holds the
+/// magic bytes, `api_version` and `kind`.
 fn close(out: &mut Writer, length: usize, api_version: &str, kind: &str) {
     out.varint(length as u64);
     out.put(&[SECOND]);

@@ -9,7 +9,7 @@ pub(super) const FIELDS_LIMIT: usize = 64;
 /// One entry in the layout of a protobuf message: a field or an embedded struct.
 #[derive(Debug)]
 pub(super) enum Slot {
-    /// Index of a field of the definition.
+    /// An index into the fields of the type's schema definition.
     Field(u8),
     /// An embedded struct, whose fields JSON inlines into the outer struct.
     Inlined(u16, Box<[Slot]>),

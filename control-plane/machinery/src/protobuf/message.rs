@@ -334,7 +334,8 @@ fn find<'d>(definition: &'d Definition, location: &[u64], number: u64) -> Found<
     result
 }
 
-/// Returns the protobuf field numbers of the embedded structs that a field is inlined from. Number 0 is a struct that protobuf leaves out.
+/// Returns the protobuf field numbers of the embedded structs whose field `field` is inlined into the outer type in JSON. The number 0
+/// stands for a struct that is not present in the protobuf message.
 fn inlined_path(field: &Field) -> impl Iterator<Item = u64> {
     let steps = field.inlined.into_iter().flat_map(|path| path.split(','));
     steps.filter_map(|step| step.rsplit_once(':')?.1.parse().ok())

@@ -192,7 +192,7 @@ fn short_protobuf_messages_cannot_decode_to_large_or_deep_objects() {
     assert!(serde_json::from_str::<Value>(&deepest).is_ok());
 }
 
-/// A random value of a type, with fields down to `depth`.
+/// Returns a random value of the type `ty`, whose fields are nested at most `depth` levels deep.
 fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
     let schema = Schema::global();
     match ty {
@@ -349,7 +349,7 @@ fn metadata_can_be_read_alone_from_an_encoded_object() {
 }
 
 #[test]
-fn protobuf_lists_and_watch_events_frame_encoded_objects() {
+fn lists_and_watch_events_built_from_already_encoded_protobuf_objects_decode_correctly() {
     let item = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}});
     let item = ProtobufObject::encode(item.to_string().as_bytes()).expect("is JSON");
     let message = item.message();

@@ -72,14 +72,15 @@ impl Writer {
         self.close(number, end);
     }
 
-    /// Wraps everything written since the output had `end` bytes in a length-delimited field.
+    /// Prepends the tag and length that turn the most recently written bytes into the length-delimited field `number`. `end` is the length
+    /// that the output had before those bytes were written.
     pub(super) fn close(&mut self, number: u16, end: usize) {
         self.varint((self.len() - end) as u64);
         self.tag(number, LENGTH);
     }
 }
 
-/// A number as a varint, and how many bytes that has.
+/// Encodes a number as a varint. Returns a buffer, and the number of its bytes that are used.
 pub(super) fn varint(mut value: u64) -> ([u8; 10], usize) {
     let mut bytes = [0; 10];
     let mut len = 0;

@@ -1,6 +1,6 @@
-//! Checks that a text is standard padded base64 and spells it as Go's encoder would.
+//! Checks that a text is standard padded base64, and whether it is in the form that Go's encoder would write.
 //!
-//! It is here so that byte fields are checked in place, without decoding megabytes of secrets into a buffer.
+//! This module exists so that byte fields are checked in place, without decoding megabytes of secrets into a buffer.
 
 /// Validates base64 text. Returns whether it contains line breaks, which Go's decoder skips and its encoder would not write. The error is
 /// the position of the first invalid byte, as Go's decoder reports it.

@@ -1,7 +1,7 @@
-//! Decodes an object by its type, in place and in one pass: types are checked, unknown fields found and pruned, and
-//! the value brought into the form in which Go's decoder and encoder would have left it.
+//! Decodes an object according to its type, in place and in one pass. It checks the types of values, finds and prunes unknown fields, and
+//! normalizes the value to the form that a round trip through upstream's Go types would give it.
 //!
-//! It is here because every write goes through it. It applies no defaults and knows no rules of kinds.
+//! It is in this crate because every write goes through it. It applies no defaults and knows no kind-specific rules.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer/json`.
 
@@ -23,8 +23,8 @@ use crate::status::{MAX_PATH_BYTES, shown};
 use scalar::GoType;
 pub use scalar::value_name;
 
-/// The maximum number of empty fields added to one object because Go always writes them. Real objects get a few per container or endpoint,
-/// but a list of `{}` would grow two hundred times.
+/// The maximum number of empty fields that decoding may add to one object. They are added because upstream's Go types always serialize
+/// them. Real objects get a few per container or endpoint, but a list of `{}` would grow two hundred times.
 const MAX_ADDED_FIELDS: usize = 50_000;
 
 /// Whether a decoded value is a complete object or a partial one.
@@ -244,7 +244,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Prepends `step` to the paths recorded since the lists of unknown and empty fields had the given lengths.
+    /// Prepends `step` to the paths of the unknown and empty fields that were found while decoding a child value. `unknown` and `empty` are
+    /// the lengths that the decoder's two lists of such fields had before that child.
     fn within(&mut self, (unknown, empty): (usize, usize), step: impl FnOnce() -> Step) {
         let (unknown, empty) = (&mut self.unknown[unknown..], &mut self.empty[empty..]);
         if unknown.is_empty() && empty.is_empty() {

@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::{Schema, Type, TypeId};
 use crate::lookup::slot;
 
-/// Sets every absent field that has a declared default, wherever its parent object is present. Go zero values that
-/// OpenAPI publishes as defaults are no declared defaults and are not set here.
+/// Sets every absent field that has a declared default, wherever its parent object is present. Upstream's OpenAPI also publishes the zero
+/// values of Go types as defaults, but those are not declared defaults and are not set here.
 pub fn apply_defaults(schema: &Schema, id: TypeId, value: &mut Value) {
     let definition = schema.definition(id);
     if !definition.defaults_below {

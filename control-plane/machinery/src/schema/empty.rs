@@ -1,8 +1,8 @@
-//! Empty lists and maps that a client sent, which stored objects never have.
+//! Records the empty lists and maps that a client sent, which stored objects never have.
 //!
-//! Go's types distinguish `[]` from nil until an object is stored, and so do upstream's rules and messages (`Invalid value: []`). Here
-//! decoding removes them at once, so that equal objects have equal values. This module records what was removed, so that it can be put back
-//! while the rules check the object.
+//! Upstream's Go types distinguish `[]` from nil until an object is stored, and so do its validation rules and messages (`Invalid value:
+//! []`). Xebec removes empty lists and maps during decoding, so that equal objects have equal values. This module records what was removed,
+//! so that it can be put back while the object is validated.
 
 use std::sync::Arc;
 
@@ -48,8 +48,8 @@ impl EmptyField {
         Some((holder?.as_object_mut()?, &**last))
     }
 
-    /// Restores the empty list or map if the field is still unset. In an update it does so only if the field had a value in `old`, because
-    /// otherwise nothing changed.
+    /// Puts back an empty list or map that decoding has dropped from `object`, if the field is still unset. In an update it does so only if
+    /// the field had a value in `old`, because otherwise the field has not changed.
     pub fn put_back(&self, object: &mut Value, old: Option<&Value>) {
         if old.is_some_and(|old| !self.is_filled(old)) {
             return;
@@ -66,7 +66,8 @@ impl EmptyField {
         }
     }
 
-    /// Removes the restored list or map again if it is still empty.
+    /// Removes this list or map from `object` again, after it was put back as an empty value. It does nothing if the field is no longer
+    /// empty.
     pub fn take_out(&self, object: &mut Value) {
         if let Some((map, name)) = self.holder(object)
             && map.get(name).is_some_and(is_empty)

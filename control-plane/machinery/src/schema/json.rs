@@ -25,7 +25,8 @@ pub(super) const MAX_STRICT_ERRORS: usize = 100;
 #[derive(Debug)]
 pub struct ParsedJson {
     pub value: Value,
-    /// Paths of fields that occur more than once (`spec.containers[0].image`), at most a hundred; the last one counts.
+    /// The paths of the fields that occur more than once in the document, such as `spec.containers[0].image`. At most 100 are listed. The
+    /// parsed value has the last occurrence of each field.
     pub duplicates: Vec<String>,
 }
 
@@ -85,7 +86,8 @@ struct Builder {
     duplicates: Vec<String>,
     /// The number of values that the document may still contain.
     left: usize,
-    /// The buffered members of the maps that are not allocated yet, those of the innermost map last.
+    /// A stack of the members parsed so far for the JSON objects that are still open, whose maps are not allocated yet. The members of the
+    /// innermost object are last.
     members: Vec<(String, Value)>,
 }
 
@@ -106,7 +108,8 @@ impl Builder {
         Ok(Some((key, value)))
     }
 
-    /// Records a duplicate key. The duplicates of its map begin at index `first`.
+    /// Records a duplicate key of the JSON object that is being parsed. That object's entries in `duplicates` begin at index `first`, and a
+    /// key is recorded there only once.
     fn repeated(&mut self, key: &str, first: usize) {
         if self.duplicates.len() < MAX_STRICT_ERRORS {
             let path = shown(key, MAX_PATH_BYTES);
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_of_every_size_keep_their_order_and_their_last_duplicate() {
+    fn json_objects_of_any_size_keep_their_key_order_and_the_last_value_of_a_duplicate_key() {
         for size in 1..3 * INITIAL_MEMBERS {
             let members: String = (0..size)
                 .map(|n| format!(r#""{n}":{{"a":{n}}},"#))
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_rejected_and_bad_utf8_replaced() {
+    fn parsing_rejects_too_deep_or_too_large_json_and_replaces_invalid_utf8() {
         let deep = "[".repeat(5000);
         assert!(parse_json(deep.as_bytes()).is_err());
         let nested = format!("{}{}", "[".repeat(5000), "]".repeat(5000));

@@ -1,7 +1,7 @@
-//! Which fields of a type name other objects (a Secret in a volume's source, a pod's service account).
+//! Finds the fields of an API type that refer to other objects by name, such as the Secret in a volume's source or a pod's service account.
 //!
-//! They are found in the schema table by what types and fields are called, so that a field that Kubernetes adds is found
-//! without being listed. The paths are compiled once for a type; a visit then follows only those.
+//! The fields are recognized in the schema table by the names of types and fields, so that a field that Kubernetes adds is found without
+//! being listed here. The paths to these fields are compiled once per type, and a visit of an object then follows only those paths.
 
 use serde_json::{Map, Value};
 
@@ -28,15 +28,15 @@ const FIELD_NAMES: [(&str, Referent); 6] = [
 ];
 /// The reference types that can refer to any kind of object. The name of the field that holds one determines the kind.
 const PLAIN_REFERENCES: [&str; 2] = ["LocalObjectReference", "ObjectReference"];
-/// The types whose names are not treated as references, and so grant no access. They record what a claim was used for, and anyone who may
-/// write a pod's status can set them.
+/// The types in which the names of other objects are not treated as references, and so grant no access to those objects. These types only
+/// record what a claim was used for, and anyone who may write a pod's status can set them.
 const REPORTS: [&str; 1] = ["NodeAllocatableResourceClaimStatus"];
 
-/// The fields of one type by which its objects name objects of one kind.
+/// The fields through which objects of one type refer by name to objects of one other kind.
 #[derive(Debug)]
 pub struct References(Box<[Step]>);
 
-/// A field that holds a name, or that has such fields below it.
+/// A field that holds the name of another object, or that contains such fields at a deeper level.
 #[derive(Debug)]
 struct Step {
     field: &'static str,
@@ -74,7 +74,7 @@ impl<'a> Reference<'a, '_> {
 }
 
 impl References {
-    /// Finds the fields of `root` that name objects of the kind.
+    /// Finds the fields of the type `root`, at any depth, that refer by name to objects of the kind `referent`.
     pub fn new(schema: &'static Schema, root: TypeId, referent: Referent) -> Self {
         Self(steps(schema, root, "", referent, &mut Vec::new()))
     }
@@ -159,8 +159,8 @@ fn visit_field<'a>(
     }
 }
 
-/// Finds the fields of `ty` that lead to references. `through` is the field that holds the type, and `open` lists the enclosing types,
-/// which are not entered again.
+/// Returns the fields of the type `ty` that name an object of the kind `referent`, directly or through nested fields. `through` is the name
+/// of the field whose type is `ty`. `open` lists the enclosing types, which are not searched again.
 fn steps(
     schema: &'static Schema,
     ty: TypeId,
@@ -194,7 +194,8 @@ fn steps(
     steps
 }
 
-/// Returns the kind of object that a string field refers to, if any.
+/// Returns the kind of object that the string field `field` of `definition` refers to by name, if any. `through` is the name of the parent
+/// field that contains `definition`, such as `claimRef`.
 fn names(definition: &Definition, through: &str, field: &Field) -> Option<Referent> {
     let holder = definition.short_name();
     if field.ty != Type::String || REPORTS.contains(&holder) {
@@ -309,7 +310,8 @@ mod tests {
         check("PersistentVolume", Referent::Secret, &secrets);
     }
 
-    /// The fields whose name or description suggests a reference, but that hold none.
+    /// The fields, as type name and field name, that do not refer to another object although their name or description suggests that they
+    /// do.
     const NAME_NONE: [(&str, &str); 24] = [
         ("AzureFilePersistentVolumeSource", "secretNamespace"),
         ("CephFSPersistentVolumeSource", "secretFile"),
@@ -376,7 +378,7 @@ mod tests {
         fields
     }
 
-    /// Returns the fields that the reference visitors traverse.
+    /// Returns the fields that are traversed in the search for references to other objects, each as the name of its type and its own name.
     fn visited() -> BTreeSet<(&'static str, &'static str)> {
         fn add(ty: TypeId, steps: &[Step], all: &mut BTreeSet<(&'static str, &'static str)>) {
             let schema = Schema::global();
@@ -425,7 +427,8 @@ mod tests {
         })
     }
 
-    /// Returns the fields that look like references, but are neither visited nor listed in `NAME_NONE`.
+    /// Returns, as `Type.field`, each of `fields` whose name or description suggests a reference to another object, but that is neither in
+    /// `visited` nor listed in `NAME_NONE`.
     fn forgotten(
         fields: &BTreeSet<(&'static str, &'static str, String)>,
         visited: &BTreeSet<(&'static str, &'static str)>,
@@ -440,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_that_refers_to_an_object_is_visited() {
+    fn the_reference_visitor_covers_every_field_that_refers_to_another_object() {
         features::set(features::Features::of(features::KubernetesVersion::NEWEST));
         let (mut fields, mut visited) = (fields(), visited());
         let found = forgotten(&fields, &visited);
@@ -460,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_visit_reports_name_namespace_and_path() {
+    fn visiting_secret_references_reports_the_name_namespace_and_field_path_of_each() {
         let volume = json!({"spec": {
             "azureFile": {"secretName": "a", "secretNamespace": "n"},
             "csi": {"nodePublishSecretRef": {"name": "b", "namespace": "m"}, "driver": "secret"},

@@ -272,8 +272,8 @@ fn flag_bit(flag: u8) -> u8 {
     }
 }
 
-/// Whether Go's encoder writes the field where it is unset: `null` for what Go holds as nil, else the zero value.
-/// `omitempty` has no effect on a struct, and Go's times, quantities and ports are structs.
+/// Returns whether upstream's JSON encoder writes the field even when it is unset: as `null` if the Go value is nil, and otherwise as the
+/// zero value. `omitempty` has no effect on a Go struct, and upstream's `Time`, `Quantity` and `IntOrString` are structs.
 fn always_encoded(field: &Field) -> bool {
     if field.omit_zero() || field.default.is_some() {
         return false;
@@ -336,7 +336,7 @@ mod tests {
 
     /// Checks that every field's feature gate is known, because a field with an unknown gate would never be dropped.
     #[test]
-    fn every_gate_of_a_field_is_known() {
+    fn every_feature_gate_named_in_the_schema_table_is_a_known_gate() {
         let mut text = String::new();
         let mut inflated = flate2::read::GzDecoder::new(super::super::TABLE);
         inflated.read_to_string(&mut text).expect("inflates");

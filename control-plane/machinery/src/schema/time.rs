@@ -160,7 +160,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// An optional fraction of a second in nanoseconds; further digits are cut off.
+    /// Parses an optional fraction of a second, and returns it in nanoseconds, or 0 if there is none. Digits after the ninth are ignored.
     fn fraction(&mut self) -> i32 {
         let Some(after) = self.rest.strip_prefix(['.', ',']) else {
             return 0;
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_micro_time_has_six_digits() {
+    fn micro_time_must_have_exactly_six_fractional_digits() {
         for (end, expect) in [
             (".123456Z", "as it is"),
             (",123456Z", "2026-01-02T03:04:05.123456Z"),

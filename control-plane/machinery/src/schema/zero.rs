@@ -1,13 +1,13 @@
-//! Go's zero values: the value that its decoder gives to `null`, and the fields that its encoder omits or always writes.
+//! The zero values of upstream's Go types: the value that `null` decodes to, and the fields that Go's JSON encoder omits or always writes.
 //!
-//! It is here so that an object reads the same whether a field was absent, null or explicitly zero.
+//! They are applied so that an object reads the same whether a field was absent, null or explicitly zero.
 
 use serde_json::{Map, Value};
 
 use super::{Definition, DefinitionForm, Field, Schema, Type, TypeId};
 use crate::lookup::member;
 
-/// The zero value of a type; `Null` for those that Go holds as nil.
+/// Returns the JSON form of a type's zero value in Go. It is `Null` for lists, maps, bytes, times and arbitrary JSON.
 pub(super) fn zero(schema: &Schema, ty: Type) -> Value {
     match ty {
         Type::String => Value::String(String::new()),
@@ -45,7 +45,8 @@ fn unset(schema: &Schema, field: &Field) -> Value {
     }
 }
 
-/// Removes every empty list, as a round trip through Go's protobuf does. A field that is always written becomes `null`.
+/// Removes every empty list from the object, as a round trip through upstream's protobuf encoding does. If the field is one that upstream
+/// always encodes, it becomes `null` instead.
 pub fn forget_empty_lists(schema: &Schema, id: TypeId, object: &mut Value) {
     // Few objects have any: those that have none are not walked by their type.
     if has_empty_list(object) {
@@ -93,7 +94,7 @@ fn forget(schema: &Schema, ty: Type, value: &mut Value) {
     }
 }
 
-/// Adds the absent fields that Go's encoder always writes.
+/// Adds to `map` the missing fields that upstream's Go encoder always writes, even when they are unset.
 pub(super) fn fill(schema: &Schema, definition: &Definition, map: &mut Map<String, Value>) {
     for index in &definition.always_encoded {
         let field = &definition.fields[usize::from(*index)];
@@ -103,7 +104,7 @@ pub(super) fn fill(schema: &Schema, definition: &Definition, map: &mut Map<Strin
     }
 }
 
-/// Whether Go's encoder leaves this value of the field out.
+/// Returns whether upstream's JSON encoder omits `field` when it has this value, because of the Go tags `omitempty` and `omitzero`.
 pub(super) fn omitted(field: &Field, value: &Value) -> bool {
     if field.pointer() || !(field.omit_empty() || field.omit_zero()) {
         return false;
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_object_has_the_zero_fields_that_go_always_writes() {
+    fn unset_fields_get_the_zero_values_that_upstreams_go_encoder_always_writes() {
         let schema = Schema::global();
         for (group, version, kind, field, expected) in [
             ("", "v1", "ResourceQuota", "status", Some(json!({}))),
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_lists_are_removed_or_become_null() {
+    fn empty_list_is_omitted_or_set_to_null_depending_on_its_field() {
         let schema = Schema::global();
         let group = "rbac.authorization.k8s.io";
         let id = schema.kind(group, "v1", "ClusterRole").expect("a kind");

@@ -1,6 +1,6 @@
-//! Field selectors: `spec.nodeName=n1,status.phase!=Running`.
+//! Field selectors, such as `spec.nodeName=n1,status.phase!=Running`.
 //!
-//! Which fields may be named, and where they are in an object, is in the kind's row.
+//! Each `Kind` lists the fields that a selector may name, and where they are in an object.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/fields`.
 
@@ -69,10 +69,11 @@ impl FieldSelector {
             .map(|term| term.value.as_str())
     }
 
-    /// Binds the terms to a kind's fields.
+    /// Resolves the selector's field names against the selectable fields of `kind`, and returns a matcher for objects of that kind.
     ///
     /// # Errors
-    /// Upstream's message when the kind cannot be filtered by one of them.
+    ///
+    /// Fails with upstream's message if the kind cannot be filtered by one of the fields.
     pub fn bind(&self, kind: &Kind) -> Result<FieldMatcher, SelectorError> {
         let terms = self.terms.iter().map(|term| {
             let field_source = match kind.selectable_field(&term.label).map_err(SelectorError)? {
@@ -92,7 +93,7 @@ impl FieldSelector {
     }
 }
 
-/// A field selector bound to one kind.
+/// A field selector whose fields have been resolved for one kind, so that it can be matched against that kind's objects.
 #[derive(Debug, Clone, Default)]
 pub struct FieldMatcher {
     terms: Vec<BoundTerm>,

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn label_selector_strings_match_labels_as_upstream() {
+    fn label_selector_strings_select_the_same_labels_as_they_do_upstream() {
         let labels = json!({"x": "foo", "y": "baz", "n": "5"});
         for (selector, expected) in [
             ("", true),

@@ -29,7 +29,7 @@ fn details(group: &str, kind: &str, name: &str) -> Option<Box<StatusDetails>> {
 }
 
 impl Status {
-    /// An error with no details.
+    /// Creates an error status that has no `details`.
     pub fn new(code: u16, reason: Reason, message: impl Into<String>) -> Status {
         Status {
             code,
@@ -85,7 +85,7 @@ impl Status {
         status
     }
 
-    /// 409: the name is taken.
+    /// Builds the 409 error for an object whose name is already taken.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Status {
         let message = format!(
             "{} {} already exists",
@@ -95,7 +95,7 @@ impl Status {
         Status::new(409, Reason::AlreadyExists, message).about(group, resource, name)
     }
 
-    /// 409: no free name was found for a `generateName`.
+    /// Builds the 409 error for a create with `generateName` for which no free name was found.
     pub fn generate_name_conflict(
         group: &str,
         resource: &str,
@@ -138,7 +138,7 @@ impl Status {
         Status::new(403, Reason::Forbidden, message).about(group, resource, name)
     }
 
-    /// 409: the update cannot be made; `reason` is `OBJECT_MODIFIED` for a stale resourceVersion.
+    /// Builds the 409 Conflict error for an update that cannot be made. For a stale resourceVersion, `reason` is `OBJECT_MODIFIED`.
     pub fn conflict(group: &str, resource: &str, name: &str, reason: impl Display) -> Status {
         let message = format!(
             "Operation cannot be fulfilled on {} {}: {reason}",
@@ -153,7 +153,7 @@ impl Status {
         Status::conflict(group, resource, name, OBJECT_MODIFIED)
     }
 
-    /// 409: a precondition of a delete or update does not hold.
+    /// Builds the 409 Status for a delete or update whose precondition does not hold: `field` is `actual` instead of `expected`.
     pub fn precondition_failed(
         group: &str,
         resource: &str,
@@ -257,7 +257,7 @@ impl Status {
         status
     }
 
-    /// 400: the request cannot be understood.
+    /// Builds the 400 error for a request that cannot be understood.
     pub fn bad_request(reason: impl Into<String>) -> Status {
         Status::new(400, Reason::BadRequest, reason)
     }
@@ -300,7 +300,7 @@ impl Status {
         Status::new(415, Reason::UnsupportedMediaType, message)
     }
 
-    /// 413: a body of more than `limit` bytes.
+    /// Builds the 413 error for a request body of more than `limit` bytes.
     pub fn request_entity_too_large(limit: usize) -> Status {
         Status::new(
             413,

@@ -278,7 +278,7 @@ impl FieldError {
         self
     }
 
-    /// The message without the field's path: what `causes[].message` holds.
+    /// Returns the error's message without the field's path, as it appears in a Status's `causes[].message`.
     pub fn body(&self) -> String {
         let mut text = self.error_type.words().to_owned();
         if let (true, Some(value)) = (self.error_type.shows_value(), &self.shown) {

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn one_error_is_reported_however_long_it_is() {
+    fn a_single_oversized_error_is_still_reported_in_truncated_form() {
         let long = "x".repeat(10_000_000);
         let mut errors = FieldErrors::new();
         errors.push(FieldError::invalid(

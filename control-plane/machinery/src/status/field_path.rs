@@ -45,7 +45,7 @@ impl<'a> FieldPath<'a> {
         }
     }
 
-    /// The entry `key` of this map.
+    /// Returns the path of the entry `key` of the map at this path.
     pub const fn key(&'a self, key: &'a str) -> FieldPath<'a> {
         FieldPath {
             parent: Some(self),
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_paths_print_as_upstream() {
+    fn field_paths_are_formatted_as_in_upstreams_error_messages() {
         let spec = FieldPath::root("spec");
         let list = spec.child("containers");
         let first = list.index(0);

@@ -11,7 +11,7 @@ pub fn go_json(value: &Value) -> String {
     escape_html(value.to_string())
 }
 
-/// Escapes in compact JSON what Go escapes for HTML's sake: `<`, `>`, `&`, U+2028 and U+2029.
+/// Escapes `<`, `>`, `&`, U+2028 and U+2029 in compact JSON text, as Go's JSON encoder does to make the text safe inside HTML.
 pub(crate) fn escape_html(plain: String) -> String {
     let special = ['<', '>', '&', '\u{2028}', '\u{2029}'];
     if !plain.contains(special) {
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_escaped_as_go_does() {
+    fn json_escapes_html_characters_like_gos_encoding_json() {
         assert_eq!(
             go_json(&serde_json::json!({"a": "<b>"})),
             r#"{"a":"\u003cb\u003e"}"#

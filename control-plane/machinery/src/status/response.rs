@@ -20,7 +20,7 @@ pub struct DeniedRequest<'a> {
 }
 
 impl Status {
-    /// 403 from an authorizer; `reason` may be empty.
+    /// Builds the 403 Status for a request that an authorizer has denied. `reason` is the authorizer's explanation, and may be empty.
     pub fn access_denied(request: &DeniedRequest<'_>, reason: &str) -> Status {
         let mut message = escape(&sentence(request));
         if !reason.is_empty() {

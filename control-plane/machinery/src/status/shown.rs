@@ -6,7 +6,8 @@ use std::fmt::{self, Display, Write};
 
 /// The maximum number of bytes that a message shows of one value or explanation. Whole objects of ordinary size fit.
 pub(crate) const MAX_SHOWN_BYTES: usize = 64 * 1024;
-/// The maximum number of bytes that a message shows of a field's path, whose names may be as long as a request.
+/// The maximum number of bytes of a field's path that an error message shows. The limit is needed because a name in the path may be as long
+/// as a whole request.
 pub(crate) const MAX_PATH_BYTES: usize = 1024;
 
 /// Formats `what`, truncated to its first `max` bytes followed by `...` if it is longer. The rest is never written.

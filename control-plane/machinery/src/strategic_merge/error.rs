@@ -44,7 +44,7 @@ impl StrategicMergeError {
     }
 }
 
-/// A JSON value as Go prints it with `%v` (`map[a:1 b:[x y]]`, keys sorted).
+/// Formats a JSON value as the Go language's `%v` does, with sorted map keys, for example `map[a:1 b:[x y]]`.
 pub fn go_value(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),

@@ -109,8 +109,8 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// Sorts by rank, with the result of an insertion sort that uses upstream's comparison. An element without a rank moves before all that
-/// precede it, and an element with a rank moves before those without.
+/// Sorts a list by the optional rank that is paired with each element. The result is that of an insertion sort with upstream's comparison:
+/// an element without a rank moves before all elements that precede it, and an element with a rank moves before those without one.
 fn sort_by_rank(list: &mut Vec<(Option<usize>, Value)>) {
     if list.iter().all(|(rank, _)| rank.is_some()) {
         list.sort_by_key(|(rank, _)| *rank);
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn elements_without_a_rank_keep_upstreams_order(ranks in proptest::collection::vec(proptest::option::of(0usize..8), 0..20)) {
+        fn sort_by_rank_orders_elements_without_a_rank_as_upstreams_insertion_sort_does(ranks in proptest::collection::vec(proptest::option::of(0usize..8), 0..20)) {
             let mut list: Vec<_> = ranks.iter().enumerate().map(|(n, rank)| (*rank, Value::from(n))).collect();
             let mut model = list.clone();
             sort_by_rank(&mut list);

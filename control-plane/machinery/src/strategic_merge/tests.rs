@@ -30,7 +30,7 @@ fn check_error(original: Value, patch: Value, expect: &str) {
 }
 
 #[test]
-fn maps_merge_and_nulls_delete() {
+fn strategic_merge_patch_merges_maps_and_deletes_keys_that_are_null() {
     check(
         json!({"nodeName": "a", "nodeSelector": {"x": "1", "y": "2"}}),
         json!({"nodeName": null, "nodeSelector": {"y": null, "z": "3"}, "hostname": null, "dnsConfig": {"options": null}}),

@@ -24,7 +24,8 @@ impl DisabledFields {
         Self(FieldPaths::new(Schema::of(features.version()), id, &select))
     }
 
-    /// Drops the fields from `object`. All fields of a gate are kept if `old`, which the object replaces, has one of them.
+    /// Removes the fields of disabled feature gates from `object`. All fields of a gate are kept if `old`, the object that is being
+    /// replaced, has one of them.
     pub fn drop_from(&self, object: &mut Value, old: Option<&Value>) {
         let mut has_any = false;
         self.0.find(object, &mut |_| has_any = true);

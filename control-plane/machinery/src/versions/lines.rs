@@ -5,7 +5,7 @@
 
 use features::KubernetesVersion;
 
-/// Returns every line without its range of versions, and whether the line holds for `version`.
+/// Returns each line of `table` without its version bounds (`>=` and `<=`), together with whether `version` is within those bounds.
 pub(crate) fn all_lines(
     table: &str,
     version: KubernetesVersion,
@@ -17,7 +17,7 @@ pub(crate) fn all_lines(
     })
 }
 
-/// Returns the lines that hold for `version`.
+/// Returns the lines of `table` that apply to the Kubernetes version `version`.
 pub(crate) fn lines_of(table: &str, version: KubernetesVersion) -> impl Iterator<Item = &str> {
     all_lines(table, version).filter_map(|(line, holds)| holds.then_some(line))
 }

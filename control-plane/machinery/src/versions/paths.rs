@@ -1,25 +1,26 @@
-//! The paths from a type to a selection of the fields below it. They are compiled once for a kind, so that a write visits only the parts
-//! of its object that can hold such a field.
+//! Computes the paths from a schema type to selected fields nested in it. The paths are compiled once per kind, so that a write visits only
+//! the parts of its object that can hold such a field.
 
 use serde_json::{Map, Value};
 
 use crate::lookup::{member, member_mut};
 use crate::schema::{Definition, Schema, Type, TypeId};
 
-/// The structs that upstream removes if they held nothing but a dropped field.
+/// The names of the struct fields that upstream removes entirely if dropping one of their own fields leaves them empty.
 const REMOVED_IF_EMPTIED: [&str; 1] = ["lifecycle"];
 
-/// Returns the names of a definition's selected fields, each with a label.
+/// A function that selects fields of a schema definition. It returns the name of each selected field, with a value of the type `L` that the
+/// caller attaches to it.
 type Selection<'s, L> = &'s dyn Fn(&Definition) -> Vec<(&'static str, L)>;
 
-/// The paths to the selected fields, each of which has a label of the type `L`.
+/// The paths from a type to a chosen set of the fields nested in it. Each chosen field carries a caller-defined tag of the type `L`.
 #[derive(Debug)]
 pub(super) struct FieldPaths<L>(Vec<(&'static str, Step<L>)>);
 
 #[derive(Debug)]
 enum Step<L> {
     Selected(L),
-    /// A step into a field that holds a struct or a list of structs.
+    /// The path continues into a field that holds a struct or a list of structs. The value holds the remaining paths.
     Struct(FieldPaths<L>),
     /// A step into a field that holds a map of structs.
     Map(FieldPaths<L>),
@@ -86,7 +87,7 @@ impl<L: Copy> FieldPaths<L> {
         }
     }
 
-    /// Removes the selected fields whose label `removes` accepts.
+    /// Removes from `value` each field at one of these paths for whose tag `removes` returns true.
     pub(super) fn remove(&self, value: &mut Value, removes: &impl Fn(L) -> bool) {
         let holder = match value {
             Value::Object(holder) => holder,

@@ -106,7 +106,7 @@ fn disabled_fields_are_dropped_unless_the_old_object_uses_their_feature() {
 }
 
 #[test]
-fn one_feature_in_use_does_not_keep_the_fields_of_another() {
+fn fields_of_a_disabled_feature_are_dropped_even_if_the_old_object_uses_another_one() {
     let old = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let mut written = old.clone();
     written["spec"]["schedulingGroup"] = json!({"podGroupName": "g"});
@@ -115,7 +115,7 @@ fn one_feature_in_use_does_not_keep_the_fields_of_another() {
 }
 
 #[test]
-fn fields_missing_in_a_version_are_listed_unless_set_by_the_system_or_defaulted() {
+fn fields_that_a_version_lacks_are_reported_unless_they_are_system_set_or_defaults() {
     let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes (1)"}]);
     let policy = object(
@@ -162,7 +162,7 @@ fn system_set_fields_of_a_later_version_are_removed_from_stored_objects() {
 }
 
 #[test]
-fn kinds_are_served_by_version_and_gate() {
+fn kinds_are_served_only_if_the_kubernetes_version_and_feature_gates_allow_them() {
     let missing = |features: Features| {
         let (all, served) = (KindTable::all(), KindTable::of(features));
         let missing = all

@@ -8,15 +8,16 @@ use crate::kind::Kind;
 use crate::meta::ObjectExt;
 use crate::schema::{Definition, DefinitionForm, Schema, Type, TypeId};
 
-/// The fields, by type, that only the API server or a component's report sets. Nothing that a user wrote is lost with them.
+/// The fields that only the API server or a reporting component sets, each as the name of its type and its own name. Removing them from an
+/// object loses nothing that a user wrote.
 const REPORTS: [(&str, &str); 3] = [
     ("CSINode", "status"),
     ("HorizontalPodAutoscalerCondition", "observedGeneration"),
     ("NodeSystemInfo", "runningInUserNamespace"),
 ];
 
-/// The default values that a feature gives to every object, by type and field, as JSON. Each selects the behavior that applies without the
-/// feature.
+/// The default values that a feature sets in every object of a type. Each entry holds the type, the field, and the value as JSON. Each of
+/// these values selects the same behavior as if the feature did not exist.
 const DEFAULTS: [(&str, &str, &str); 2] = [
     ("CSIDriverSpec", "preventPodSchedulingIfMissing", "false"),
     ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
@@ -37,11 +38,13 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     search(kind, object, features).found
 }
 
-/// What a change of the cluster's version or gates means for one object.
+/// The effect that a change of the cluster's Kubernetes version or feature gates has on one object.
 pub struct Change {
-    /// The paths of the fields that work before the change, and are [`unavailable`] after it.
+    /// The paths of the object's fields that are available before the change of the Kubernetes version or feature gates, and are
+    /// [`unavailable`] after it.
     pub lost_fields: Vec<String>,
-    /// The sysctls of the object's pod or pod template. The API accepts them in every version, but which of them are safe differs.
+    /// The sysctls of the object's pod or pod template. The API accepts them in every Kubernetes version, but the set of safe sysctls
+    /// depends on the version.
     pub sysctls: Vec<String>,
 }
 
@@ -97,7 +100,8 @@ fn search(kind: &Kind, object: &Value, features: Features) -> Search {
     search
 }
 
-/// Adds the paths of the CEL expressions that contain `call`, apart from white space.
+/// Adds to `found` the field paths of the CEL expressions in `value` that contain the text `call`. White space in the expressions is
+/// ignored.
 fn calls_of(call: &str, value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
         Value::String(text)
@@ -202,8 +206,8 @@ impl StaleFields {
         Self(FieldPaths::new(Schema::of(version), id, &select))
     }
 
-    /// Removes the stale fields of a later Kubernetes version from a stored object, so that a patch of it is not rejected for unknown
-    /// fields.
+    /// Removes from a stored object the fields of a later Kubernetes version that were left in it when the cluster's version was lowered.
+    /// Otherwise a patch of the object would be rejected for unknown fields.
     pub fn remove_from(&self, object: &mut Value) {
         self.0.remove(object, &|()| true);
     }

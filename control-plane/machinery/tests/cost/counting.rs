@@ -55,7 +55,7 @@ unsafe impl GlobalAlloc for Counting {
 /// The memory that a piece of work allocated.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// Most bytes held at once, beyond those held before.
+    /// The maximum number of bytes that were allocated at one time, not counting those that were allocated before the measurement.
     pub peak: usize,
     /// The total bytes allocated, whether freed or not, as a measure of the work done.
     pub taken: usize,

@@ -40,7 +40,8 @@ struct ManagedResource {
     ignored_by_scheduler: bool,
 }
 
-/// The resources that NodeResourcesFit leaves to the extenders.
+/// Returns the names of the resources that the extenders manage with `ignoredByScheduler` set. The NodeResourcesFit plugin does not check
+/// these resources.
 pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
     let resources = documents
         .iter()

@@ -32,14 +32,15 @@ const POINTS: &[&str] = &[
     "placementScore",
 ];
 
-/// The plugins that are built into the scheduler itself, each with the extension point that needs at least one enabled plugin.
+/// The plugins whose behavior is built into the scheduler's core, each with the extension point that it implements.
 const BUILT_IN: &[(&str, &str)] = &[
     ("SchedulingGates", "preEnqueue"),
     ("PrioritySort", "queueSort"),
     ("DefaultBinder", "bind"),
 ];
 
-/// Further plugin names that upstream knows. This scheduler implements only some of them.
+/// The names of additional plugins that upstream's scheduler has. This scheduler implements only some of them, and uses this list to
+/// recognize the rest as unimplemented.
 const UPSTREAM_PLUGINS: &[&str] = &[
     "GangScheduling",
     "NodeVolumeLimits",

@@ -1,4 +1,4 @@
-//! Finds devices for claims on one node. Pure.
+//! Finds devices for ResourceClaims on one node. It does no I/O.
 //!
 //! `candidates` lists the devices that satisfy each request on its own, `search` finds the first compatible combination of them, and
 //! `result` turns that combination into a claim's allocation.
@@ -28,8 +28,8 @@ pub use candidates::Wanted;
 const CLAIM_LIMIT: usize = 32;
 /// The maximum number of devices for one pod. The search recurses once for each device.
 const POD_LIMIT: usize = 512;
-/// The number of search steps allowed per second of `filterTimeout`. Other pods wait during the search, so this is far less than a second's
-/// work.
+/// The number of search steps that the device allocator may take per second of `filterTimeout`. Other pods wait during the search, so this
+/// many steps take far less than a second.
 const STEPS_PER_SECOND: f64 = 500_000.0;
 /// The number of search steps between two checks of the deadline.
 const STEPS_PER_CLOCK_READ: u64 = 4096;

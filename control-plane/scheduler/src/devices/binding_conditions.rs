@@ -1,4 +1,5 @@
-//! Devices that must be attached before a pod is bound: their driver reports that in the claim's `status.devices`.
+//! Binding conditions of devices that must be attached before a pod is bound. The driver reports in the claim's `status.devices` when a
+//! device is attached.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/dynamicresources.go`.
 

@@ -19,7 +19,8 @@ use super::usage::Usage;
 /// The lock that serializes the scheduler's own reservations and deallocations of one claim.
 pub type WriteLock = Arc<tokio::sync::Mutex<()>>;
 
-/// The resourceVersion of a claim against which an allocation write was sent, if one was sent.
+/// A shared cell that holds the resourceVersion of the ResourceClaim on which the scheduler's write of an allocation was based, once such a
+/// write has been sent.
 #[derive(Clone, Debug, Default)]
 pub struct Sent(Arc<AtomicU64>);
 
@@ -89,7 +90,7 @@ impl Claims {
         self.in_flight.contains_key(key)
     }
 
-    /// A claim whose allocation, made for this pod, is in flight.
+    /// Returns the key of a claim whose allocation for the pod `pod_uid` is still being written, if there is one.
     pub fn in_flight_for(&self, pod_uid: &str) -> Option<&ObjectKey> {
         let mut all = self.in_flight.iter();
         all.find_map(|(key, write)| (write.pod_uid == pod_uid).then_some(key))
@@ -141,8 +142,8 @@ impl Claims {
         }
     }
 
-    /// Returns whether the stored claim is newer than the version that the allocation was sent against, so that the write's outcome is
-    /// known.
+    /// Returns whether the outcome of the allocation write for this claim is known. That is the case once the stored claim is newer than
+    /// the resourceVersion on which the write was conditional.
     fn is_settled(&self, key: &ObjectKey) -> bool {
         let sent = self
             .in_flight

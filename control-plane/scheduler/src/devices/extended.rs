@@ -1,4 +1,5 @@
-//! Extended resources that a DeviceClass backs: the claim that stands for a pod's requests of them.
+//! Extended resources that are backed by a DeviceClass. This module builds the ResourceClaim that represents a pod's requests for such
+//! resources.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/extendeddynamicresources.go`.
 
@@ -36,8 +37,8 @@ pub fn is_claim_of(claim: &ResourceClaim, pod: &Pod) -> bool {
     annotation.is_some_and(|value| value == "true") && is_made_for(claim, pod)
 }
 
-/// Builds the claim for the pod's extended resources, each given with its class. The name is generated here, because the devices are
-/// reserved under it.
+/// Builds the ResourceClaim for the pod's extended resources. `resources` has the name of each resource with its DeviceClass. The claim's
+/// name is generated here rather than by the API server, because the devices are reserved under that name.
 pub fn claim(pod: &Pod, resources: &[(&str, &str)]) -> (ResourceClaim, Mappings) {
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
     for (resource, class) in resources {
@@ -85,7 +86,7 @@ struct Need<'a> {
     container: &'a Container,
     /// Whether the container is an init container that ends before the next one starts.
     ends_early: bool,
-    /// The name that the container's own device request has, if it gets one.
+    /// The name for this container's device request in the ResourceClaim. It is used only if the container gets a separate request.
     name: String,
     count: i64,
 }
@@ -117,8 +118,8 @@ fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
     needs.collect()
 }
 
-/// Returns the names and device counts of the requests for one extended resource. An init container reuses the devices of the containers
-/// that start after it. If those are too few, all init containers share one more request.
+/// Returns the name and device count of each device request that the pod needs for one extended resource. An init container reuses the
+/// devices of the containers that start after it. If those devices are too few, one more request is added, which all init containers share.
 fn requests_of(pod: &Pod, resource: &str, mappings: &mut Mappings) -> Vec<(String, i64)> {
     let (early, lasting): (Vec<_>, Vec<_>) =
         needs(pod, resource).into_iter().partition(|n| n.ends_early);

@@ -35,7 +35,7 @@ pub struct Inventory {
     pub selectors: Selectors,
 }
 
-/// The slices of a pool, of all generations.
+/// The ResourceSlices of one device pool, from all of the pool's generations.
 #[derive(Debug, Default)]
 pub struct Pool {
     pub id: PoolId,
@@ -143,7 +143,7 @@ impl Pool {
             .flat_map(|slice| slice.spec().shared_counters.iter().flatten())
     }
 
-    /// The devices that can be used from the node.
+    /// Returns the devices of this pool that are accessible from `node`.
     pub fn offers<'a>(&'a self, node: &NodeInfo) -> impl Iterator<Item = Offer<'a>> {
         let slices = self.current().filter(|slice| slice.reach().includes(node));
         let offers = slices.flat_map(move |slice| {
@@ -216,7 +216,8 @@ fn place(slice: &ResourceSlice) -> (PoolId, String, String) {
 }
 
 impl Inventory {
-    /// The pools with devices for the node, by name; those whose devices must first be attached come last.
+    /// Returns the pools that offer devices to the node, sorted by name. Pools whose devices have binding conditions, and so must first be
+    /// attached, come last.
     pub fn pools_on(&self, node: &NodeInfo) -> Vec<&Pool> {
         let near = [node.name.as_str(), ""]
             .into_iter()
@@ -239,7 +240,7 @@ impl Inventory {
         self.classes.get(name).map(Arc::as_ref)
     }
 
-    /// The name of the class whose devices stand for an extended resource.
+    /// Returns the name of the DeviceClass whose devices satisfy requests for the extended resource `resource`.
     pub fn class_of_resource(&self, resource: &str) -> Option<&str> {
         let class = match resource.strip_prefix(IMPLICIT_PREFIX) {
             Some(name) => self.classes.get(name),

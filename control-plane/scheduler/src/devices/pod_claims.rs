@@ -38,7 +38,8 @@ pub struct PodClaims<'a> {
 /// The allocations that a pod's unallocated claims would get on a node.
 pub struct Fit {
     pub allocations: Vec<(Arc<ResourceClaim>, AllocationResult)>,
-    /// The mappings of the pod's extended resources. If set, the last claim is the one for those resources, and has yet to be created.
+    /// The mappings from the containers' extended resources to the claim requests that serve them. If this is set, the last of the pod's
+    /// claims is the ResourceClaim for those resources, which has yet to be created.
     pub mappings: Option<Mappings>,
 }
 
@@ -133,8 +134,8 @@ impl<'a> PodClaims<'a> {
         }
     }
 
-    /// Returns the claim for the pod's extended resources that is left from an earlier attempt that did not bind the pod. That claim was
-    /// allocated for one particular node.
+    /// Returns the ResourceClaim that an earlier scheduling attempt created for the pod's extended resources, if that attempt did not bind
+    /// the pod. Such a claim is already allocated for one particular node.
     pub fn leftover(pod: &PodInfo, devices: &'a Devices) -> Option<&'a Arc<ResourceClaim>> {
         if pod.requests.others.is_empty() {
             return None;

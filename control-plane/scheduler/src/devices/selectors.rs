@@ -1,4 +1,5 @@
-//! Selectors of devices in CEL. An expression is compiled once, and evaluated once for a device until its slice changes.
+//! Evaluates CEL device selectors. Each expression is compiled once, and its result for a device is cached until the device's ResourceSlice
+//! changes.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/cel`.
 
@@ -23,7 +24,8 @@ const STEPS_PER_BYTE: u64 = 5;
 const BYTES_PER_STEP: u64 = 100;
 /// The number of CEL evaluation steps that count as one search step.
 const CEL_STEPS_PER_STEP: u64 = 20;
-/// The limit on the compiled patterns of the cached programs, measured by the work of compiling them. It corresponds to about 25 MB.
+/// The limit on the total size of the compiled regular expressions in the cached CEL programs. The size is measured in the steps that
+/// compiling them took, and the limit corresponds to about 25 MB.
 const PATTERN_STEPS_LIMIT: u64 = 8_000_000;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
@@ -36,7 +38,8 @@ pub enum SelectorError {
     Runtime(String),
 }
 
-/// The cached results of selector expressions for the devices of a slice.
+/// The cached results of CEL device selectors for one ResourceSlice. For each expression it has one entry per device, which is `None` until
+/// it is evaluated.
 #[derive(Debug, Default)]
 pub struct Matches(RefCell<HashMap<Arc<str>, Vec<Option<bool>>>>);
 

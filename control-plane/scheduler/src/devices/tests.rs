@@ -295,7 +295,7 @@ fn one_device() -> Value {
 const NO_DEVICES: &str = "2 cannot allocate all claims. still not schedulable";
 
 #[tokio::test]
-async fn pod_is_retried_when_the_missing_object_appears() {
+async fn pod_is_retried_when_its_missing_claim_device_class_or_resource_slice_appears() {
     let mut world = World::new();
     let outcome = world.schedule(pod("p", &["c"], json!({}))).await;
     assert_eq!(outcome, "could not find ResourceClaim \"ns/c\".");
@@ -421,7 +421,7 @@ async fn device_that_fails_to_attach_is_deallocated() {
 }
 
 #[tokio::test]
-async fn extended_resources_come_from_a_class_where_the_node_has_none() {
+async fn extended_resource_that_no_node_advertises_is_allocated_from_a_device_class() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d0"}, {"name": "d1"}]}));
     let asking = |name: &str, resource: &str| {

@@ -182,7 +182,7 @@ fn extender_chooses_among_the_preemption_victims() {
 }
 
 #[test]
-fn an_extender_binds_its_pods() {
+fn an_extender_with_a_bind_verb_binds_only_the_pods_that_it_manages() {
     let scheduler = Fixture::new(
         json!({"bindVerb": "bind"}),
         &[json!({}), json!({"error": "taken"})],

@@ -1,4 +1,5 @@
-//! InterPodAffinity: pods that want to be near others, or far from them, in terms of a topology label of their nodes.
+//! InterPodAffinity: places pods in the same topology domain as certain other pods, or in a different one. The value of a node label
+//! defines each domain.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`.
 
@@ -39,9 +40,10 @@ impl Domains {
 struct PreFilterState<'a> {
     pod: &'a PodInfo,
     cluster: &'a Cluster,
-    /// For each required affinity term, the counts of the pods that match all of these terms.
+    /// One entry for each of the pod's required affinity terms. An entry counts, in each of that term's topology domains, the existing pods
+    /// that match all of the required terms.
     near: Vec<Domains>,
-    /// For each required anti-affinity term, the counts of the pods that match it.
+    /// For each required anti-affinity term, the number of matching pods in each topology domain.
     far: Vec<Domains>,
     /// The required anti-affinity terms of existing pods that select the incoming pod, each with the counts of those pods.
     unwelcome: Vec<(Term, Domains)>,
@@ -87,7 +89,8 @@ impl<'a> PreFilterState<'a> {
         term.selects(pod, &self.cluster.namespaces)
     }
 
-    /// Returns by how much a trial copy of the node changes the number of pods that `counts` accepts.
+    /// Returns the net number of pods matching the predicate `counts` that were added to `node`, compared with the real node. It is nonzero
+    /// only if `node` is a copy on which pods were added or removed for a simulation.
     fn change(&self, node: &NodeInfo, counts: impl Fn(&PodInfo) -> bool) -> i64 {
         let changes = node.changes().iter();
         let changes = changes.filter(|(_, other)| counts(other));
@@ -172,8 +175,8 @@ pub fn filter(Cycle { pod, cluster, .. }: Cycle<'_>) -> Result<PreFilterResult<'
     Ok(PreFilterResult::each(move |node| state.check(node)))
 }
 
-/// Scores a node by the weights of the pods in its domains: those that the incoming pod prefers, and those that prefer it. Anti-affinity
-/// counts negatively.
+/// Scores a node by the weights of the preferred affinity terms that match in its topology domains. Both directions count: the incoming
+/// pod's terms that select existing pods, and the existing pods' terms that select the incoming pod. Anti-affinity counts negatively.
 pub fn score<'a>(
     Cycle {
         pod, cluster, args, ..

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 use crate::framework::{Cycle, PreFilterResult, Rejection};
 
-/// Whether a pod needs a feature.
+/// A function that returns whether a pod needs a certain node feature.
 type Needs = fn(&PodSpec) -> bool;
 
 /// The features that matter for scheduling, by the names under which nodes declare them.

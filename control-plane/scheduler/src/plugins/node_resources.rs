@@ -7,11 +7,12 @@ use crate::framework::{Cycle, PreFilterResult, Reason, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
-/// A request of a resource other than CPU, memory and storage.
+/// A pod's request for a resource other than CPU, memory and storage.
 struct Other<'a> {
     name: &'a str,
     amount: i64,
-    /// Whether a DeviceClass backs the resource. DynamicResources then decides for nodes that do not advertise it themselves.
+    /// Whether a DeviceClass provides this extended resource. If so, the DynamicResources plugin decides whether the pod fits on nodes that
+    /// do not advertise the resource themselves.
     has_class: bool,
 }
 

@@ -1,4 +1,4 @@
-//! NodeUnschedulable: a cordoned node takes no pods but those that tolerate its taint.
+//! NodeUnschedulable: a cordoned node accepts only pods that tolerate the taint `node.kubernetes.io/unschedulable`.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodeunschedulable`.
 

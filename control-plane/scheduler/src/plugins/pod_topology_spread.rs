@@ -122,7 +122,8 @@ fn domains(known: &[ConstraintState<'_>], at: usize, cycle: Cycle<'_>) -> Domain
     domains
 }
 
-/// Returns by how much a trial copy of the node changes the number of matching pods in its domain.
+/// Returns the net number of matching pods that were hypothetically added to (positive) or removed from (negative) this copy of a node. The
+/// pod count of the node's topology domain must be adjusted by that number.
 fn change(known: &ConstraintState<'_>, pod: &PodInfo, node: &NodeInfo) -> i64 {
     if node.changes().is_empty() || !known.includes(pod, node) {
         return 0;

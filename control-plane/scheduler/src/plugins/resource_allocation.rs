@@ -8,8 +8,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::resources::ResourceName;
 
-/// Returns the amount of a resource that would be requested on the node with the pod, and the node's total. Returns `None` if the resource
-/// is ignored.
+/// Returns how much of the resource `name` would be requested on the node if the pod were added, and the node's allocatable amount. Returns
+/// `None` if scoring ignores the resource, because the node has none of it or it is an extended resource that the pod does not request.
 fn share(pod: &PodInfo, node: &NodeInfo, name: &ResourceName) -> Option<(i64, i64)> {
     let all = node.allocatable.get(name);
     let (wanted, used) = match name {

@@ -25,7 +25,7 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
     }))
 }
 
-/// Counts the soft taints that are not tolerated: fewer is better.
+/// Scores each node by the number of its `PreferNoSchedule` taints that the pod does not tolerate. Fewer is better.
 pub fn score<'a>(Cycle { pod, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     Some(Box::new(|node| {
         let taints = node.taints.iter();

@@ -55,7 +55,8 @@ fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
     modes.is_some_and(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
 }
 
-/// Returns by how much a trial copy of the node changes the number of pods that use the claim.
+/// Returns the net change in the number of pods that use the claim, from the pods that were tentatively added to or removed from this copy
+/// of the node. It is zero for an unmodified node.
 fn change(claim: &ObjectKey, node: &NodeInfo) -> i64 {
     let changes = node.changes().iter();
     let concerned = changes.filter(|(_, pod)| claims_of(&pod.pod).contains(claim));

@@ -13,7 +13,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::storage::{Storage, not_found};
 
-/// The zone and region labels, each paired with the current label that replaces it.
+/// The zone and region labels, each paired with its current equivalent. A deprecated beta label is paired with its replacement, and a
+/// current label with itself.
 const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     (
         "failure-domain.beta.kubernetes.io/zone",
@@ -111,7 +112,8 @@ fn volume_of<'a>(
     }
 }
 
-/// The values of the volume's label, which are joined by two underscores.
+/// Parses the volume's zone or region label `label`, in which several values are separated by two underscores. `successor` is the current
+/// name of that label. Returns `None` if the label is missing or has an empty value.
 fn topology_of<'a>(
     volume: &'a PersistentVolume,
     &(label, successor): &(&'static str, &'static str),

@@ -40,7 +40,7 @@ impl Drop for Victim {
     }
 }
 
-/// Evicts the victims that were selected for the cycle's pod.
+/// Returns a task that evicts the preemption victims in `best`, to make room for the pod of this scheduling cycle.
 pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
     let pod = cycle.pod.clone();
     let node = best.node.name.clone();
@@ -106,7 +106,8 @@ async fn evict(
     Ok(())
 }
 
-/// Clears the nomination of a lower-priority pod for the same node, so that it finds another node sooner.
+/// Clears `status.nominatedNodeName` of the pod `key`, so that it finds another node sooner. It is called for lower-priority pods that were
+/// nominated for the same node as the preempting pod.
 async fn withdraw(handle: &Handle, key: &ObjectKey) {
     let patch = Patch::Merge(json!({"status": {"nominatedNodeName": null}}));
     let client = &handle.client;

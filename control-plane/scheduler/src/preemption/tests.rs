@@ -1,7 +1,7 @@
-//! Tests of which pods are preempted, and on which node. Most cases take their facts from upstream's tests.
+//! Tests of which pods are preempted, and on which node. Most cases are taken from upstream's tests.
 //!
-//! A pod is written `NODE.NUMBER PRIORITY SIZE`, with its size in tenths of a processor, of which each node has five. `@TIME` gives its
-//! start time, and `app` means that the budget protects it.
+//! A pod is written `NODE.NUMBER PRIORITY SIZE`. `SIZE` is its CPU request in units of 100m, and each node has 500m. `@TIME` gives its
+//! start time, and `app` means that the PodDisruptionBudget protects it.
 
 use std::sync::Arc;
 
@@ -121,7 +121,7 @@ fn check(preemptor: &str, pods: &[&str], expect: &str) {
 }
 
 #[test]
-fn preemption_chooses_the_node_with_the_least_harm() {
+fn preemption_chooses_the_node_with_the_lowest_priority_and_fewest_victims() {
     // The lowest highest priority.
     let pods = [
         "1.1 mid 2",
@@ -216,7 +216,7 @@ fn tie_goes_to_the_node_whose_most_important_victim_started_last() {
 }
 
 #[test]
-fn preemption_spares_as_many_pods_as_possible() {
+fn preemption_evicts_as_few_pods_as_possible() {
     check("p high 3", &["1.1 low 1", "1.2 mid 3"], "1.2");
     let pods = ["1.1 mid 1", "1.2 low 1", "1.3 mid 2", "1.4 high 1"];
     check("p high 3", &pods, "1.3 1.2");

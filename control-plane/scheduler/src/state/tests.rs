@@ -46,7 +46,8 @@ fn schedule_with_full_message(state: &mut State, pod: Arc<PodInfo>) -> String {
     }
 }
 
-/// Schedules pods with these specs one after the other.
+/// Schedules pods with these specs one after the other. Returns for each pod the name of its node, or the reason why it could not be
+/// scheduled.
 fn schedule(nodes: &[Arc<Node>], specs: &[Value]) -> Vec<String> {
     let mut state = state(nodes);
     let specs = specs.iter().enumerate();
@@ -317,7 +318,7 @@ fn equal_nodes_are_chosen_round_robin() {
 }
 
 #[test]
-fn assigned_pods_wake_only_pods_that_wait_for_affinity() {
+fn assigning_a_pod_requeues_pods_blocked_by_affinity_but_not_by_anti_affinity() {
     let terms = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "y"}}}]);
     for (what, is_there) in [("podAffinity", false), ("podAntiAffinity", true)] {
         let mut state = state(&[node("a", "4", json!({}))]);
@@ -356,7 +357,7 @@ fn names_of_nodes_that_are_gone_are_forgotten() {
 }
 
 #[test]
-fn filters_see_a_trial_copy_as_a_node_without_some_of_its_pods() {
+fn filters_ignore_the_pods_that_were_removed_from_a_trial_copy_of_a_node() {
     let hostname = "kubernetes.io/hostname";
     let selector = json!({"matchLabels": {"app": "x"}});
     let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
@@ -409,7 +410,7 @@ fn a_pod_goes_only_to_a_node_that_declares_the_features_that_it_needs() {
 }
 
 #[test]
-fn a_spread_with_an_empty_selector_counts_all_pods_of_the_namespace() {
+fn a_topology_spread_constraint_with_an_empty_selector_counts_all_pods_of_the_namespace() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}});
     let spec = json!({"topologySpreadConstraints": [spread]});

@@ -25,7 +25,8 @@ enum Volume<'a> {
 }
 
 impl Storage {
-    /// Returns the volume that a pod with this claim attaches to its node, or `None` if no limit counts it.
+    /// Returns the volume that a pod with the claim `key` would attach to its node, or `None` if that volume does not count towards any
+    /// driver's attachment limit.
     pub fn attached(&self, key: &ObjectKey) -> Option<Attached<'_>> {
         let claim = self.claim(key)?;
         if let Some(volume) = volume_name(claim).and_then(|name| self.volume(name)) {
@@ -38,7 +39,7 @@ impl Storage {
         })
     }
 
-    /// The volumes on a node that any limit counts.
+    /// Returns the volumes that are attached to the node or used by its pods, and that count towards a volume limit.
     pub fn attached_to(&self, node: &NodeInfo) -> HashSet<Attached<'_>> {
         let mut users: Vec<(ObjectKey, i64)> = Vec::new();
         for (change, pod) in node.changes() {

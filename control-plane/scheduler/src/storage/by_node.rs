@@ -21,9 +21,9 @@ pub struct Anchor<'a> {
 /// Named objects, indexed by the node labels from which they can be reached.
 #[derive(Debug)]
 pub struct ByNode<T> {
-    /// The objects without an anchor label, which any node may be able to reach.
+    /// The objects that are not indexed under any node label, by name. Any node may be able to reach them.
     anywhere: BTreeMap<String, Arc<T>>,
-    /// The objects with an anchor label, by label key, label value and name.
+    /// The objects that only nodes with a certain label can reach, keyed by that label's key, then by its value, then by the object's name.
     anchored: HashMap<String, HashMap<String, BTreeMap<String, Arc<T>>>>,
 }
 
@@ -37,7 +37,8 @@ impl<T> Default for ByNode<T> {
 }
 
 impl<T> ByNode<T> {
-    /// Inserts an object under its anchor labels. Without anchors, any node may be able to reach it.
+    /// Inserts the object `thing`, and indexes it under `anchors`: the labels, with their acceptable values, that a node must have to reach
+    /// the object. If `anchors` is empty, the object is a candidate for every node.
     pub fn insert(&mut self, name: &str, anchors: &[Anchor<'_>], thing: &Arc<T>) {
         if anchors.is_empty() {
             self.anywhere.insert(name.to_owned(), thing.clone());
@@ -78,12 +79,13 @@ impl<T> ByNode<T> {
         self.anywhere.is_empty() && self.anchored.is_empty()
     }
 
-    /// Returns the objects without an anchor label, which any node may be able to reach.
+    /// Returns the objects that are not indexed under a required node label, and that may therefore be reachable from any node.
     pub fn anywhere(&self) -> impl Iterator<Item = &T> {
         self.anywhere.values().map(Arc::as_ref)
     }
 
-    /// Returns the objects whose anchor matches these node labels. An object with several anchors may appear twice.
+    /// Returns the objects that are indexed under one of these node labels. An object that is indexed under several labels may appear
+    /// twice.
     pub fn anchored(&self, labels: &Labels) -> impl Iterator<Item = &T> {
         let here = self
             .anchored
@@ -93,7 +95,8 @@ impl<T> ByNode<T> {
     }
 }
 
-/// Returns one anchor label for each term of the node selector, or none at all if a term requires no label values.
+/// Returns the node labels under which an object with this node selector is indexed: for each term, the key and values of its first `In`
+/// expression. Returns an empty list if any term has no `In` expression.
 pub fn anchors_of_nodes(selector: Option<&NodeSelector>) -> Vec<Anchor<'_>> {
     let terms = selector
         .into_iter()
@@ -111,7 +114,8 @@ fn anchor_of_term(term: &NodeSelectorTerm) -> Option<Anchor<'_>> {
     })
 }
 
-/// Returns the first label for which the selector requires specific values, as an anchor.
+/// Returns the first label key for which the selector requires one of a list of values, together with those values. Objects are indexed
+/// under this pair. Returns `None` if the selector has no such requirement.
 pub fn anchor_of_labels(selector: &LabelSelector) -> Option<Anchor<'_>> {
     if let Some((label, value)) = selector.match_labels.iter().flatten().next() {
         let values = std::slice::from_ref(value);

@@ -35,8 +35,8 @@ impl StorageCapacities {
         }
     }
 
-    /// Returns whether a node with these labels reaches a pool with capacity for a volume of `size` bytes, after other volumes have taken
-    /// `before` bytes.
+    /// Returns whether a node with these labels can reach a CSIStorageCapacity of the StorageClass `class` that has room for a volume of
+    /// `size` bytes, after other volumes have taken `before` bytes.
     pub fn has_capacity(&self, class: &str, size: i64, before: i64, labels: &Labels) -> bool {
         let Some(capacities) = self.0.get(class) else {
             return false;
@@ -51,7 +51,8 @@ impl StorageCapacities {
         })
     }
 
-    /// Returns the capacity of the largest pool that a node with these labels reaches, and that can make a volume of `size` bytes.
+    /// Returns the capacity of the largest storage pool of `class` that is accessible from a node with these labels and that can provide a
+    /// volume of `size` bytes.
     pub fn largest_pool(&self, class: &str, size: i64, labels: &Labels) -> Option<i64> {
         let capacities = self.0.get(class)?;
         let suitable = capacities
@@ -68,13 +69,13 @@ impl StorageCapacities {
     }
 }
 
-/// The size of the largest volume that the pool can make, as far as the driver has reported.
+/// Returns the size of the largest volume that can be created in the storage pool, or `None` if the driver has not reported it.
 pub fn largest_volume(pool: &CSIStorageCapacity) -> Option<Quantity> {
     let reported = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
     Quantity::parse(&reported?.0).ok()
 }
 
-/// The bytes that the pool has for all new volumes together, as far as the driver has reported.
+/// Returns the total capacity in bytes that the storage pool has for new volumes, or `None` if the CSI driver has reported none.
 fn total_capacity(pool: &CSIStorageCapacity) -> Option<Quantity> {
     Quantity::parse(&pool.capacity.as_ref()?.0).ok()
 }

@@ -56,7 +56,8 @@ pub fn watch(handlers: &mut EventHandlers) {
     });
 }
 
-/// Wakes the pods that a change may help. The users of one claim are woken individually; for all pods, the event to broadcast is returned.
+/// Wakes the unschedulable pods that `helped` selects. The pods that use one claim are woken individually. If all waiting pods must be
+/// woken, it returns the storage event for the caller to broadcast, and otherwise no event.
 fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
     match helped {
         Requeue::Nobody => ClusterEvents::NONE,
@@ -184,7 +185,8 @@ fn apply<K>(
     }
 }
 
-/// Returns whether the change adds an object, or changes it according to `differs`.
+/// Returns whether `change` adds an object, or updates one so that `differs` returns true for the `old` and the new object. A deletion
+/// gives `false`.
 fn helps<K>(change: &Change<K>, old: Option<Arc<K>>, differs: fn(&K, &K) -> bool) -> bool {
     match change {
         Change::Applied { new, .. } => old.is_none_or(|old| differs(&old, new)),

@@ -49,7 +49,7 @@ impl InUse {
         self.users.get(claim).copied().unwrap_or_default()
     }
 
-    /// The claims that pods on the node use.
+    /// Returns the key of each claim that pods on `node` use, with the number of pods that use it.
     pub fn on_node(&self, node: &str) -> impl Iterator<Item = (&ObjectKey, usize)> {
         let claims = self.by_node.get(node).into_iter().flatten();
         claims.map(|(claim, users)| (claim, *users))

@@ -73,7 +73,7 @@ impl<'a> PodVolumeClaims<'a> {
         }))
     }
 
-    /// Returns whether the pod has claims that are bound only once it is scheduled.
+    /// Returns whether the pod has unbound claims that will be bound only after the pod is scheduled.
     pub fn are_open(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -95,8 +95,9 @@ impl<'a> PodVolumeClaims<'a> {
         }
     }
 
-    /// Returns, for each storage class, the percentage that the unbound claims would take of the volumes found for them on the node. If
-    /// all volumes are yet to be provisioned, it is the percentage of the capacity that their drivers report.
+    /// Returns one percentage for each storage class: the size that the pod's unbound claims request, relative to the size of the existing
+    /// volumes that were found for them on the node. If all volumes have yet to be provisioned, the percentage is relative to the capacity
+    /// that the CSI drivers report.
     pub fn utilization(&self, node: &NodeInfo) -> Vec<i64> {
         let found = self.find(node).unwrap_or_default();
         let has_existing = found.iter().any(|(_, volume)| volume.is_some());

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 /// A claim, and the name of the volume chosen for it, or `None` if one is to be provisioned.
 pub type AssumedBinding = (ObjectKey, Option<String>);
 
-/// All assumed bindings.
+/// The bindings of claims to volumes that the scheduler has assumed for its pods.
 #[derive(Debug, Default)]
 pub struct Reserved {
     pods: HashMap<ObjectKey, Reservation>,

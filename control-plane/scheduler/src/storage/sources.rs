@@ -26,8 +26,8 @@ pub enum Source<'a> {
     Made(&'a str),
     /// This volume is reserved for the claim, so no other can be used.
     Kept(&'a PersistentVolume),
-    /// The claim gets a free volume, or else a new one. The list holds the free volumes that every node may be able to reach, the best
-    /// first. The others are looked up per node.
+    /// The claim is bound to an available volume, or else a new one is provisioned. The list holds the available volumes that are not
+    /// restricted to nodes with a certain label, the best first. The restricted volumes are looked up per node.
     Free(Vec<&'a PersistentVolume>),
 }
 
@@ -115,8 +115,7 @@ impl Storage {
         Source::Free(suitable(claim, free).candidates().to_vec())
     }
 
-    /// Returns the free volumes of the claim's class that are restricted to some nodes, and that a node with these labels may be able to
-    /// reach.
+    /// Returns the free volumes of the claim's class that have a node affinity which a node with these labels may satisfy.
     pub(super) fn free_near<'a>(
         &'a self,
         claim: &PersistentVolumeClaim,
@@ -140,8 +139,8 @@ impl Storage {
         self.capacities.largest_pool(class, size, labels)
     }
 
-    /// Checks that volumes can be provisioned for all these claims, each given with its class, where a node with these labels can reach
-    /// them.
+    /// Checks that a volume can be provisioned for each of the `claims` so that it is accessible from a node with these `labels`. Each
+    /// claim is given with its StorageClass.
     pub(super) fn can_make<'a>(
         &self,
         claims: impl Iterator<Item = (&'a PersistentVolumeClaim, &'a StorageClass)>,

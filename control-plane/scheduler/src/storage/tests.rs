@@ -305,7 +305,7 @@ fn pod_is_placed_where_there_is_capacity_for_all_its_new_volumes() {
 }
 
 #[test]
-fn ephemeral_volumes_belong_to_their_pod() {
+fn pod_with_an_ephemeral_volume_is_scheduled_only_once_it_owns_the_claim() {
     let template =
         json!({"volumeClaimTemplate": {"spec": {"resources": {"requests": {"storage": "1Gi"}}}}});
     let pod = pod_with("p", json!([{"name": "scratch", "ephemeral": template}]));

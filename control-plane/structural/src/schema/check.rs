@@ -22,7 +22,8 @@ use super::path::Path;
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
-    /// Whether unchanged values pass without being validated. That changes no verdict.
+    /// Whether values that equal their old value are accepted without being validated. This only saves work, and does not affect whether
+    /// the object is valid.
     skips_unchanged: bool,
 }
 
@@ -40,7 +41,8 @@ impl Outcome {
     };
 }
 
-/// Checks a value of the field `prefix` (empty for the whole object).
+/// Validates `value` against the schema `node`, and adds the violations to `errors`. `old` is the value before an update. `prefix` is the
+/// value's field path, which is empty for the whole object.
 pub(super) fn check(
     node: &Node,
     value: &Value,
@@ -61,7 +63,7 @@ pub(super) fn check(
     }
 }
 
-/// Validates every part of the value, and reports the failures. This defines the result of [`check`].
+/// Validates every part of the value, and reports the failures. [`check`] must give the same result as this function.
 fn check_whole(
     node: &Node,
     value: &Value,
@@ -82,8 +84,8 @@ fn check_whole(
     failures.report(errors);
 }
 
-/// Validates the value at a location of the object, and accepts an invalid value that equals the old one. Alternatives for a location are
-/// not ratcheted in this way.
+/// Validates the value at one location of the object, with ratcheting: an invalid value is accepted if it equals the old value. The
+/// alternative schemas for a location, such as those of `anyOf`, are not ratcheted.
 fn check_location(
     node: &Node,
     value: &Value,
@@ -441,8 +443,8 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    /// Validates the value against one alternative. As upstream, nothing ratchets within an alternative, because an unchanged field would
-    /// then satisfy alternatives that it does not match.
+    /// Validates the value against one alternative of a schema, such as a branch of `anyOf`. As upstream, validation ratcheting is off
+    /// within an alternative, because an unchanged field would otherwise satisfy alternatives that it does not match.
     fn try_branch(&self, branch: &Node) -> Outcome {
         check_node(branch, self.value, None, self.path, None)
     }

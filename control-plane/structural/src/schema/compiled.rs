@@ -88,7 +88,7 @@ pub(crate) struct Flags {
     pub embeds: bool,
     /// Whether this node or one below it is a list of type `set` or `map`.
     pub unique: bool,
-    /// This node or one below it has `x-kubernetes-validations`.
+    /// Whether this schema node or any node below it has `x-kubernetes-validations`.
     pub rules: bool,
 }
 
@@ -191,7 +191,7 @@ impl Node {
             .map(|index| &self.properties[index].1)
     }
 
-    /// The schema of all entries of a map.
+    /// Returns the schema of a map's values (`additionalProperties`), if this node has one.
     pub(crate) fn entry(&self) -> Option<&Arc<Node>> {
         match &self.additional {
             Additional::Schema(node) => Some(node),
@@ -211,7 +211,8 @@ impl Node {
     }
 }
 
-/// The key of a list's item: its values of the list's keys, with `None` for those that it lacks.
+/// Returns the key of an item in a map list: the item's value for each of the key fields in `keys`, with `None` for a field that the item
+/// lacks.
 pub(crate) fn list_key<'v>(
     keys: &[String],
     item: &'v Map<String, Value>,

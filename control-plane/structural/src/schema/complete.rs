@@ -123,7 +123,8 @@ impl Pruner {
     }
 }
 
-/// Writes `2.0` as `2`, as Go does: clients in Go expect it where the schema says `integer`.
+/// Replaces whole floating-point numbers in `value` with integers, such as `2.0` with `2`, as Go's JSON encoder does. Clients written in Go
+/// expect that form where the schema says `integer`.
 pub(super) fn settle_numbers(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {

@@ -26,10 +26,11 @@ enum Kind<'s> {
     Metadata,
 }
 
-/// How values at a location merge.
+/// How values are merged at one location in a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge<'s> {
-    /// A scalar. Its type name in messages is `string`, `numeric`, `boolean`, or empty for any.
+    /// A scalar, with the type name that error messages use for it: `string`, `numeric`, `boolean`, or an empty string if it may have any
+    /// type.
     Scalar(&'static str),
     /// A list with its keys, which only [`ListType::Map`] has.
     List(ListType, &'s [String]),
@@ -143,7 +144,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// The default value, which takes the place of an absent key of a list's item.
+    /// Returns the schema's default value at this location. It is used when an item of a list lacks one of its key fields.
     pub fn default(self) -> Option<&'s Value> {
         self.node()?.default.as_deref()
     }

@@ -102,7 +102,7 @@ impl Size {
     }
 }
 
-/// Whether an object stays within the size limit with its defaults.
+/// Returns whether an object stays within the size limit once the schema's defaults are applied to it.
 pub(super) fn defaults_fit(object: &Value, root: &Node) -> bool {
     let mut size = Size::default();
     size.add_defaults(object, root);

@@ -13,8 +13,8 @@ use crate::props::Props;
 /// The error message for a default that has fields which its schema would prune.
 pub(crate) const UNKNOWN_FIELDS: &str = "must not have unknown fields";
 
-/// Checks the defaults of `schema` and all below it; `node` is what was compiled from it. Entries of maps have no defaults of
-/// their own.
+/// Validates the default values in `schema` and in all schemas nested in it. `node` is the compiled form of `schema`. The entries of maps
+/// have no defaults of their own.
 pub(super) fn check_defaults(
     schema: Props<'_>,
     node: &Node,

@@ -35,7 +35,7 @@ struct Pair<'v> {
 #[derive(Clone, Copy, Default)]
 struct RatchetState<'v> {
     here: Option<Pair<'v>>,
-    /// The nearest ancestor that has an old value.
+    /// The new and the old value of the nearest ancestor of the current field that also exists in the old object.
     above: Option<Pair<'v>>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum Reason {
     Duplicate,
 }
 
-/// One rule as the CRD states it.
+/// One CEL validation rule of `x-kubernetes-validations`, as it is written in the CRD.
 #[derive(Debug)]
 pub(crate) struct Rule {
     pub expression: Box<str>,
@@ -73,7 +73,8 @@ pub(crate) struct Compiled {
     pub reads_old: bool,
 }
 
-/// The rules of a node. They are compiled when an object is first checked: most kinds of a cluster are written rarely.
+/// The CEL validation rules of one schema node. They are compiled only when an object is first validated, because most kinds in a cluster
+/// are rarely written.
 #[derive(Debug)]
 pub(crate) struct Rules {
     pub rules: Box<[Rule]>,
@@ -91,7 +92,8 @@ impl Rules {
         (!rules.is_empty()).then(|| Box::new(Rules { rules, compiled }))
     }
 
-    /// The rules with their programs; `resource` says whether `node` is that of a whole object.
+    /// Returns each CEL rule with its compiled program, compiling the rules on the first call. `resource` says whether `node` is the schema
+    /// of a whole Kubernetes object.
     pub(crate) fn compiled(
         &self,
         node: &Node,

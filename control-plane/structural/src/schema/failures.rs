@@ -12,7 +12,7 @@ const MAX_FAILURES: usize = 2000;
 /// The validation failures of one value, with paths relative to the field at which validation began.
 #[derive(Debug)]
 pub(super) struct Failures<'p> {
-    /// The field in which the check began; empty for the object itself.
+    /// The path of the field at which validation began. It is empty if validation began at the root of the object.
     prefix: &'p str,
     /// The failures found so far, each with the message by which duplicates are detected.
     found: Vec<(String, FieldError)>,
@@ -56,7 +56,7 @@ impl<'p> Failures<'p> {
         self.found.push((message, error));
     }
 
-    /// Records a failure that upstream attributes to no field below the start of the check.
+    /// Records a failure for the validated value as a whole, because upstream attributes it to none of the value's fields.
     pub(super) fn whole(&mut self, message: String) {
         self.at(&Path::ROOT, message, |field, message| {
             FieldError::invalid(field, "", message)

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::compiled::{Child, Node};
 
-/// Finds repeated items in all sets and maps of a value.
+/// Reports duplicate items in every list of type `set` or `map` within `value`.
 pub(super) fn check_unique(
     value: &Value,
     node: &Node,

@@ -1,21 +1,23 @@
-//! Tells how much of an unchanged value an update needs to read.
+//! Determines which parts of a stored value must be read to process an update that does not change that value.
 //!
-//! A stored value is already pruned and defaulted, and validation ratchets. So an unchanged value matters only to the checks that do not
-//! ratchet, and to the constraints on an enclosing object that look into its members.
+//! A stored value is already pruned and defaulted, and validation ratchets: it tolerates errors in unchanged values. So an unchanged value
+//! matters only to the checks that do not ratchet, and to the constraints on an enclosing object that look into its members.
 
 use super::compiled::{Check, Child, Node};
 
-/// What an update needs of a stored value that it does not change.
+/// How much of a stored value must be read to process an update that does not change that value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The update has the same result if any string stands in for the value, in both the old and the new object.
+    /// The value does not need to be parsed. The update has the same result if the value is replaced with an arbitrary string in both the
+    /// old and the new object.
     Nothing,
-    /// The update needs parts of the value. If the value is an object, each member has its own need.
+    /// The update needs to read only parts of the value. If the value is an object, the `Need` of each member is determined separately.
     Parts,
     Whole,
 }
 
-/// Returns the need of the value at `path`, which leads through objects only.
+/// Returns how much of the value at `path` validation needs to see: all of it, parts of it, or nothing. `path` names fields of nested
+/// objects, and never list items.
 pub(super) fn need(root: &Node, path: &[&str]) -> Need {
     if let ["apiVersion" | "kind" | "metadata", ..] = path {
         return Need::Whole;
@@ -58,7 +60,7 @@ mod tests {
     use crate::Schema;
 
     #[test]
-    fn an_update_needs_only_the_values_that_a_check_reads_although_they_are_unchanged() {
+    fn update_needs_to_parse_an_unchanged_value_only_if_a_validation_reads_it() {
         let list = json!({"type": "array", "items": {"type": "string"}});
         let set =
             json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});

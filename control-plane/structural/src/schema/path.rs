@@ -16,7 +16,7 @@ pub(crate) struct Path<'a> {
 enum Step<'a> {
     Root,
     Field(&'a str),
-    /// An entry of a map. Upstream writes its dot even at the root.
+    /// The key of a map entry. As upstream, it is printed with a leading dot even at the start of a path, unlike a field name.
     Entry(&'a str),
     Index(usize),
 }

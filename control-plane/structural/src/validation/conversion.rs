@@ -1,4 +1,4 @@
-//! `spec.conversion` of a CRD: the webhook that converts between versions.
+//! Validates `spec.conversion` of a CRD, which configures the webhook that converts between versions.
 
 use std::collections::HashSet;
 

@@ -23,7 +23,7 @@ fn has_defaults(schema: Props<'_>) -> bool {
     schema.any(&mut |schema| schema.get("default").is_some())
 }
 
-/// Whether a default has fields that its schema does not know.
+/// Returns whether any `default` in the schema has fields that the schema does not declare, and that pruning would remove.
 pub(super) fn has_unpruned(schema: Props<'_>) -> bool {
     let mut errors = FieldErrors::new();
     if has_defaults(schema) {

@@ -16,7 +16,8 @@ const MAX_REQUEST_BYTES: i64 = 3 * 1024 * 1024;
 /// The number of most expensive rules that the error names when the total cost exceeds its limit.
 const MAX_NAMED: usize = 4;
 
-/// Checks the expressions of a schema and all within it.
+/// Validates the CEL expressions of a schema and of all its nested schemas. If `unchanged` is set, the cost limit for a single expression
+/// is not enforced.
 pub(super) fn validate(
     schema: Props<'_>,
     root: &Node,
@@ -50,7 +51,8 @@ pub(super) fn validate(
     }
 }
 
-/// The position of a schema within the root schema, as far as it affects its rules.
+/// The facts about a schema's position within the root schema that affect its CEL validation rules, such as how often its values can occur
+/// in an object.
 #[derive(Clone, Copy)]
 struct Location<'p> {
     /// The maximum number of times that the schema's values can occur in an object, or `None` if that is unbounded.

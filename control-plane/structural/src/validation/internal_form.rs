@@ -1,4 +1,5 @@
-//! Converts parts of a CRD to the form in which upstream's errors show them: its internal structs, with Go's names and all unset fields.
+//! Converts parts of a CRD to the form in which upstream's error messages show them. That form is upstream's internal Go structs, with
+//! their Go field names and including all unset fields.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +11,7 @@ use crate::props::Props;
 enum Kind {
     Text,
     Flag,
-    /// A field that is a pointer, a list or a map of plain values. It is shown as null if unset.
+    /// A field whose type in upstream's Go struct is a pointer, or a list or map of plain values. It is shown as null if unset.
     Plain,
     Schema,
     Schemas,
@@ -82,7 +83,7 @@ const FIELDS: &[(&str, &str, Kind)] = &[
     ("XValidations", "x-kubernetes-validations", Kind::Rules),
 ];
 
-/// Go's names of the fields that a schema sets, in Go's order.
+/// Returns the names of the fields that `schema` sets, spelled and ordered as in upstream's Go struct.
 pub(super) fn set_fields(schema: Props<'_>) -> impl Iterator<Item = &'static str> {
     let is_set = move |(_, name, _): &&(&str, &str, Kind)| match schema.get(name) {
         None | Some(Value::Bool(false)) => false,

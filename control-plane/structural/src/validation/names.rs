@@ -1,4 +1,4 @@
-//! Names of a custom resource, and the approval that protected groups need.
+//! Validates the names that a CRD gives its custom resource, and the approval annotation that CRDs in protected API groups need.
 
 use api_machinery::{
     FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, go_quote,
@@ -54,7 +54,7 @@ pub(super) fn check_label(path: &FieldPath<'_>, name: &str, errors: &mut FieldEr
     }
 }
 
-/// The annotation by which the owners of Kubernetes' own groups approve of an API there.
+/// The annotation that records the Kubernetes project's approval of a CRD in one of Kubernetes' own API groups.
 pub(super) const APPROVED: &str = "api-approved.kubernetes.io";
 
 /// Whether a group belongs to Kubernetes itself.

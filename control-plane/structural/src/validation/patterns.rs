@@ -8,9 +8,11 @@ use cel::Regexp;
 
 use super::spec::Spec;
 
-/// The limit on the total size of a CRD's distinct patterns. It allows 9,000 usual ones, or 600 like `\pL{253}`.
+/// The limit on the total compiled size of the distinct `pattern` regular expressions in one CRD. It allows 9,000 typical patterns, or 600
+/// as large as `\pL{253}`.
 const MAX_SIZE: usize = 2_000_000;
-/// The limit on the steps needed to parse all occurrences of patterns in a CRD, which take a few seconds.
+/// The maximum number of steps for parsing all regular expressions in a CRD, with each occurrence counted. This many steps take a few
+/// seconds.
 const MAX_STEPS: usize = 300_000_000;
 
 /// Returns an error if a CRD's patterns together exceed a limit. It stops at the first pattern beyond the limit.

@@ -20,12 +20,12 @@ pub(super) struct Options {
     pub require_atomic_sets: bool,
     pub require_sound_keys: bool,
     pub require_known_review: bool,
-    /// Whether the certificate authorities of a conversion webhook may be malformed.
+    /// Whether the `caBundle` of the CRD's conversion webhook may be malformed.
     pub allow_invalid_authorities: bool,
     /// The names of the versions whose schema has not changed.
     pub unchanged: Vec<String>,
-    /// The names of the versions that may keep more selectable fields than the limit. The empty name stands for the fields that all
-    /// versions share.
+    /// The names of the CRD versions that already exceed the limit on selectable fields and may continue to. An empty name stands for the
+    /// selectable fields that all versions share.
     pub many_selectable: Vec<String>,
 }
 

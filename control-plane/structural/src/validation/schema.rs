@@ -63,8 +63,8 @@ pub(super) fn validate(
     errors.extend(found.iter().cloned());
 }
 
-/// Restricts the keywords at the root of a schema that has a `status` subresource. The status schema is extracted from the whole schema, so
-/// no other root keyword may constrain it.
+/// Checks that the root of the schema uses only the keywords that are allowed when the `status` subresource is enabled. Status updates are
+/// validated against the `status` part of the schema alone, so no keyword at the root may constrain the status.
 fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength \
                            Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \

@@ -14,7 +14,7 @@ use super::version::{VersionSpec, validate_columns, validate_selectable, validat
 use super::{conversion, internal_form, schema};
 use crate::props::Props;
 
-/// The fields that upstream moves to the top when they are the same in all versions.
+/// The fields of a CRD version that upstream moves to the top level of the spec when they are the same in all versions.
 const SHARED: [&str; 4] = [
     "schema",
     "subresources",
@@ -69,7 +69,7 @@ impl<'v> Spec<'v> {
         all.filter_map(VersionSpec::schema)
     }
 
-    /// Whether `status` of a version is a subresource.
+    /// Returns whether `version` has the `status` subresource enabled.
     fn has_status(&self, version: &VersionSpec<'_>) -> bool {
         let any = self
             .versions

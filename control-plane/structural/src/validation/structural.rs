@@ -14,7 +14,8 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
-/// The only alternatives that may declare a type, because together they are equivalent to `x-kubernetes-int-or-string`.
+/// The only list of schema alternatives, as in `anyOf`, whose entries may declare a `type`: integer or string. It is allowed because it is
+/// equivalent to `x-kubernetes-int-or-string`.
 static EITHER: LazyLock<Value> = LazyLock::new(|| json!([{"type": "integer"}, {"type": "string"}]));
 
 /// Returns upstream's message about a keyword that no CRD schema may have, or `None` if the schema has none.
@@ -254,7 +255,8 @@ fn nested(schema: Props<'_>, skip_any: bool, path: &FieldPath<'_>, errors: &mut 
     }
 }
 
-/// Checks that every field that alternatives and conditions mention is also specified outside of them.
+/// Checks that every field that is mentioned inside `allOf`, `anyOf`, `oneOf` or `not` of `restricting` is also specified outside of them,
+/// in `schema`.
 fn completeness(
     restricting: Props<'_>,
     schema: Props<'_>,

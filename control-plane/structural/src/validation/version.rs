@@ -1,4 +1,4 @@
-//! One version of a CRD: deprecation, subresources, printer columns, selectable fields.
+//! Validates one version of a CRD: its deprecation, subresources, printer columns and selectable fields.
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -11,7 +11,8 @@ use crate::props::Props;
 /// One version of a CRD, or the fields that all its versions share.
 pub(super) struct VersionSpec<'v> {
     pub(super) own: Props<'v>,
-    /// The values of `schema`, `subresources`, `additionalPrinterColumns` and `selectableFields`, if they are set at this level.
+    /// The values of `schema`, `subresources`, `additionalPrinterColumns` and `selectableFields`, which a CRD can have per version or once
+    /// for all versions. A value is `None` if this `VersionSpec` does not set it.
     pub(super) shared: [Option<&'v Value>; 4],
 }
 

@@ -9,7 +9,7 @@ use super::super::checks::{Errors, invalid_each};
 use super::super::resources::container_resource_name;
 use super::{Group, reference};
 
-/// The types of metrics, in the order in which upstream names them, and the field that each is described in.
+/// The metric types in upstream's order, each with the name of the field that holds a metric source of that type.
 const TYPES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -29,7 +29,8 @@ type Source = fn(&Value, Group, &FieldPath<'_>, &mut Errors);
 
 const TARGET_TYPES: [&str; 3] = ["Utilization", "Value", "AverageValue"];
 
-/// Validates all metrics of an autoscaler. `described` is the requirement on the API version of an object that a metric describes.
+/// Validates all metrics of an autoscaler. `described` says whether the `apiVersion` of an Object metric's `describedObject` must name an
+/// API group.
 pub(super) fn validate(spec: &Value, described: Group, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("metrics");
     let metrics = spec.list(&["metrics"]);

@@ -88,7 +88,7 @@ fn replication_controller_scale_target_needs_no_group() {
     assert_eq!(created(&HorizontalPodAutoscaler, object), [""; 0]);
 }
 
-/// Objects that were stored before a rule existed can still be changed.
+/// Checks that an autoscaler that was stored before a validation rule existed can still be updated, although it violates that rule.
 #[test]
 fn autoscaler_with_an_existing_violation_can_still_be_updated() {
     let mut old = good();

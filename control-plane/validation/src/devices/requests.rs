@@ -181,7 +181,7 @@ impl<'s> RequestNames<'s> {
         each_once(list, REQUESTS_LIMIT, Value::clone, &path, errors, check);
     }
 
-    /// Checks that `reference` names a request of the claim, or one of its alternatives.
+    /// Checks that `reference` names a device request of the claim, or a subrequest of one in the form `REQUEST/SUBREQUEST`.
     pub(super) fn check(&self, reference: &str, path: &FieldPath<'_>, errors: &mut Errors) {
         let parts = reference.split('/');
         if parts.clone().count() > 2 {

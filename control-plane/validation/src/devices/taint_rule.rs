@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn selector_and_taint_of_a_rule_are_validated() {
+    fn device_taint_rule_with_an_invalid_selector_or_taint_effect_is_rejected() {
         for (selector, effect, expected) in [
             (
                 json!({"driver": "a.io", "pool": "a/b", "device": "c"}),

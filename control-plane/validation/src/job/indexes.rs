@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn job_index_lists_are_counted_or_rejected() {
+    fn indexes_of_a_valid_job_index_list_are_counted_and_an_invalid_list_is_rejected() {
         for (text, expect) in [
             ("", Ok(0)),
             ("0", Ok(1)),

@@ -302,7 +302,7 @@ impl Change<'_> {
         }
     }
 
-    /// Like [`Change::reject`], for a number that counts as zero when it is unset.
+    /// Reports the numeric status field `field` as invalid, like [`Change::reject`]. If the field is unset, the error shows its value as 0.
     fn reject_number(&mut self, field: &str, detail: &str) {
         let path = FieldPath::root("status");
         let error = FieldError::invalid(&path.child(field), number(self.job, field), detail);

@@ -45,7 +45,7 @@ fn with(mut object: Value, pointer: &str, value: &str) -> Value {
 }
 
 #[test]
-fn job_selectors_are_generated() {
+fn a_new_job_gets_a_generated_selector_and_matching_labels() {
     let kept = stored(&Job, plain());
     assert_eq!(
         kept["spec"]["selector"],
@@ -138,7 +138,7 @@ fn job_template_can_change_only_while_the_job_has_no_pods() {
 }
 
 #[test]
-fn terminal_job_conditions_need_their_interim_condition_and_are_final() {
+fn job_complete_and_failed_conditions_need_their_interim_condition_and_cannot_be_undone() {
     let status = |conditions: &[&str], more: Value| {
         let conditions: Vec<Value> = conditions
             .iter()

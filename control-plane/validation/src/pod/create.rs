@@ -121,8 +121,8 @@ pub(super) fn write_app_armor_fields(pod: &mut Value) {
     }
 }
 
-/// Returns deprecation warnings for AppArmor profiles that are set only by annotations. It must run before the fields are filled in, after
-/// which these cannot be told apart.
+/// Returns deprecation warnings for AppArmor profiles that are set only by annotations. It must run before the `appArmorProfile` fields are
+/// filled in from the annotations, because afterwards such profiles cannot be recognized.
 pub(super) fn app_armor_warnings(pod: &Value) -> Vec<String> {
     let metadata = FieldPath::root("metadata");
     let path = metadata.child("annotations");
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn label_keys_are_merged_into_the_selectors_of_a_new_pod() {
+    fn match_and_mismatch_label_keys_are_merged_into_the_selectors_of_a_new_pod() {
         let constraint = json!({"matchLabelKeys": ["hash", "none"], "labelSelector": {"matchLabels": {"app": "a"}}});
         let term = json!({"mismatchLabelKeys": ["hash"], "labelSelector": {}});
         let mut pod = json!({"metadata": {"labels": {"hash": "1"}}, "spec": {

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn node_selection_of_a_gated_pod_may_be_narrowed() {
+    fn node_selection_of_a_pod_with_scheduling_gates_may_only_be_narrowed() {
         let terms = |values: &[&str]| {
             let expressions: Vec<Value> = values
                 .iter()

@@ -21,7 +21,7 @@ const CHAIN: FieldPath<'static> = FieldPath::root("status.certificateChain");
 const MAX_CHAIN_BYTES: usize = 100 * 1024;
 /// How far the start of a certificate's validity may be from the API server's time, in seconds.
 const MAX_SKEW_SECONDS: i64 = 5 * 60;
-/// How long after the start and before the end of a certificate's validity its renewal may begin, in seconds.
+/// The margin in seconds that the renewal time of a certificate must keep from both the start and the end of the certificate's validity.
 const REFRESH_MARGIN_SECONDS: i64 = 10 * 60;
 
 pub(super) fn check(object: &Value, old: &Value, now: Timestamp, errors: &mut Errors) {

@@ -1,6 +1,7 @@
-//! Validation of the pod annotations that affect the cluster's behaviour: their values, and which of them are immutable.
+//! Validates the pod annotations that affect the cluster's behaviour: their values, and that the immutable ones do not change.
 //!
-//! The mirror annotation keeps a node from reading what its pods do not need, so no kind of write can change it after the pod is created.
+//! The mirror pod annotation is part of what prevents a node from reading objects that its pods do not need. So no kind of write may change
+//! it after the pod is created.
 
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, TOTAL_ANNOTATION_SIZE_LIMIT, parse_json,
@@ -96,7 +97,7 @@ pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
     check(pod, &path, errors);
 }
 
-/// Returns upstream's name for an immutable annotation, or `None` if `key` is mutable.
+/// Returns the phrase by which upstream's error messages refer to the immutable annotation `key`, or `None` if that annotation is mutable.
 fn immutable_annotation(key: &str) -> Option<&'static str> {
     match key {
         MIRROR => Some("mirror pod annotation"),

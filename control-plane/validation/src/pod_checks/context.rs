@@ -40,7 +40,7 @@ impl<'s> PodContext<'s> {
         if self.is_pod { self.holder.name() } else { "" }
     }
 
-    /// How long containers may take to end, which bounds how long a hook may sleep.
+    /// Returns the pod's `terminationGracePeriodSeconds`, which limits how long a lifecycle hook may sleep.
     pub fn grace_seconds(&self) -> i64 {
         let seconds = self.spec.number(&["terminationGracePeriodSeconds"]);
         seconds.unwrap_or_default()

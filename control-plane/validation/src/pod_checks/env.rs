@@ -130,7 +130,7 @@ fn beginning_errors(name: &str) -> Vec<String> {
     }
 }
 
-/// Checks that each `fileKeyRef` refers to a volume that is a directory shared by the pod's containers.
+/// Checks that each `fileKeyRef` of an environment variable refers to an `emptyDir` volume of the pod.
 pub(super) fn file_volumes(
     pod_context: &PodContext<'_>,
     path: &FieldPath<'_>,

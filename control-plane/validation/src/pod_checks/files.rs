@@ -49,7 +49,8 @@ pub(super) fn relative(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     no_climbing(text, path, errors);
 }
 
-/// Validates a relative path that must not begin like the reserved names that the node uses to swap files atomically.
+/// Validates that a path is relative and does not begin with `..`. The node reserves names with that prefix for replacing a volume's files
+/// atomically.
 fn not_reserved(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     relative(text, path, errors);
     if text.starts_with("..") && !text.starts_with("../") {
@@ -65,7 +66,7 @@ pub(super) fn downward(source: &Value, path: &FieldPath<'_>, errors: &mut Errors
     }
 }
 
-/// Validates one file of a downward API volume. Upstream's messages do not say which file it is.
+/// Validates one file of a downward API volume. As upstream, the error messages do not identify the file.
 fn fact(file: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = file.text(&["path"]);
     if name.is_empty() {
@@ -168,7 +169,8 @@ fn certificate_sources<'s>(
     }
 }
 
-/// Rejects a file path that is already in `paths`. `shown` is the value in the error: the file's source object, or the file.
+/// Adds the file path `name` to `paths`, and reports an error if it is already there. `shown` is the value that the error shows, which
+/// names either the object that the file comes from or the file itself.
 fn unique<'s>(
     name: &'s str,
     shown: &str,

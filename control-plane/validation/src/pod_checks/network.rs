@@ -71,7 +71,7 @@ fn searches(searches: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates `hostnameOverride`, the host name that a pod sees inside regardless of its other names.
+/// Validates `hostnameOverride`, which sets the host name inside a pod regardless of the pod's other name fields.
 pub(super) fn own_host_name(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(name) = spec.field(&["hostnameOverride"]).and_then(Value::as_str) else {
         return;

@@ -136,7 +136,8 @@ pub(super) fn annotations(holder: &Value, path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-/// Checks that a profile's field and annotation agree, if a new pod or template has both.
+/// Checks that the field and the annotation for a security profile, such as seccomp, agree if a new pod or pod template sets both. `holder`
+/// is the pod or template.
 pub(crate) fn agree(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.annotations().is_none() {
         return;
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn profile_annotations_must_agree_with_the_fields() {
+    fn app_armor_annotation_must_match_the_profile_in_the_security_context() {
         let pod = |annotation: &str, context: Value| {
             json!({"metadata": {"annotations": {format!("{APP_ARMOR}c"): annotation}},
                 "spec": {"containers": [{"name": "c", "securityContext": context}]}})

@@ -15,7 +15,8 @@ use crate::template_metadata::template_metadata;
 use crate::volume_sources::{self, VolumeOwner};
 use crate::{claim_checks, names};
 
-/// The volume sources in the order in which upstream checks them, each with the name that its error uses if it is a volume's second source.
+/// The volume sources, in the order in which upstream checks them. Each pair holds the source's field name, and the name by which the error
+/// refers to it if the volume already has another source.
 const SOURCES: [(&str, &str); 30] = [
     ("emptyDir", "emptyDir"),
     ("hostPath", "hostPath"),

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{Errors, VolumeOwner};
 
-/// The maximum combined length of an iSCSI volume's name and its portal, if the initiator is named.
+/// The maximum combined length of an iSCSI volume's name and its target portal. It applies only if `initiatorName` is set.
 const NAMED_INITIATOR_LIMIT: usize = 64;
 
 pub(super) fn partition(

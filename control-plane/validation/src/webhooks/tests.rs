@@ -144,7 +144,7 @@ fn webhook_client_config_is_validated() {
 }
 
 #[test]
-fn old_webhook_configurations_keep_their_existing_violations() {
+fn updating_a_webhook_configuration_tolerates_the_violations_that_it_already_had() {
     let old = configuration(&json!({
         "sideEffects": "Unknown", "admissionReviewVersions": ["v2"], "objectSelector": {"matchLabels": {"a": "-"}},
     }));

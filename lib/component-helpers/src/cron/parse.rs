@@ -49,11 +49,11 @@ pub enum ScheduleError {
 struct Bounds {
     lowest: i64,
     highest: i64,
-    /// The names that may stand for values, beginning with that of `lowest`.
+    /// The names that a cron field accepts in place of numbers, in order. The first name stands for the value `lowest`.
     names: &'static [&'static str],
 }
 
-/// Returns whether Go would find a time zone with exactly this name.
+/// Returns whether `name` is exactly the name of a time zone that upstream accepts through Go's time package, including `Local`.
 pub fn is_time_zone(name: &str) -> bool {
     name == "Local" || named_zone(name).is_some()
 }
@@ -64,7 +64,8 @@ fn named_zone(name: &str) -> Option<TimeZone> {
     zone.filter(|zone| zone.iana_name() == Some(name))
 }
 
-/// The zone that the text begins with, or else `local`, and the rest of the text.
+/// Splits a leading `TZ=` or `CRON_TZ=` off a schedule, and returns the time zone and the rest of the text. Without such a prefix, the time
+/// zone is `local`.
 pub(super) fn zone(text: &str, local: TimeZone) -> Result<(TimeZone, &str), ScheduleError> {
     let Some(zoned) = text.strip_prefix("TZ=").or(text.strip_prefix("CRON_TZ=")) else {
         return Ok((local, text));

@@ -164,7 +164,7 @@ fn any_field(random: &mut StdRng, lowest: i8, highest: i8) -> (String, Option<Ve
 }
 
 #[test]
-fn every_valid_schedule_fires_when_the_model_says() {
+fn random_schedules_fire_at_the_same_times_as_a_minute_by_minute_reference() {
     const MINUTES: i64 = 3 * 24 * 60;
     let mut random = StdRng::seed_from_u64(30);
     let mut come = 0;

@@ -21,7 +21,7 @@ fn cpu(amount: &str) -> Value {
 }
 
 #[test]
-fn a_pod_that_is_resized_is_charged_with_the_larger_size() {
+fn a_resizing_pod_counts_with_the_larger_of_desired_and_actual_size_unless_infeasible() {
     let of = |spec: &str, actuated: &str, reason: &str| {
         let conditions = json!([{"type": "PodResizePending", "reason": reason}]);
         let container = json!({
@@ -65,7 +65,7 @@ fn init_container_counts_together_with_the_sidecars_before_it() {
 }
 
 #[test]
-fn pod_level_resources_replace_the_sum_also_for_huge_pages() {
+fn pod_level_requests_replace_the_containers_sum_for_cpu_and_huge_pages() {
     let requests = |amount| json!({"requests": {"cpu": amount, "hugepages-2Mi": amount, "example.com/gpu": amount}});
     let pod =
         json!({"spec": {"resources": requests("4"), "containers": [{"resources": requests("1")}]}});

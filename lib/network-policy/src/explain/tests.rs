@@ -1,4 +1,5 @@
-//! Tests that evaluate connections against policies, which pass from their API form through the wire format.
+//! Tests that evaluate connections against NetworkPolicies. Each policy is first converted from its API form and passed through the wire
+//! format.
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -72,7 +73,7 @@ fn explain<'a>(state: &'a State, from: &str, to: &str, port: u16) -> Explanation
 }
 
 #[test]
-fn peers_match_the_same_for_ingress_and_egress() {
+fn policy_peers_select_the_same_pods_and_addresses_in_ingress_and_egress_rules() {
     let (api, b) = (
         json!({"matchLabels": {"app": "api"}}),
         json!({"matchLabels": {"team": "b"}}),
@@ -138,7 +139,7 @@ fn rule_ports_are_matched_against_the_destination() {
 }
 
 #[test]
-fn only_the_listed_directions_are_isolated() {
+fn a_policy_isolates_only_the_directions_in_its_policy_types() {
     let table = [
         (json!({}), false, true),
         (json!({"policyTypes": ["Egress"]}), true, false),

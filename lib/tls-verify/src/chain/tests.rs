@@ -65,7 +65,7 @@ fn verdicts(changed: Part, change: Change) -> (bool, bool) {
 }
 
 #[test]
-fn chains_are_accepted_or_rejected_as_in_go() {
+fn certificate_chains_are_accepted_or_rejected_like_go_x509_verification() {
     const ALL: &[Part] = &[Root, Intermediate, Leaf];
     const CAS: &[Part] = &[Root, Intermediate];
     const ANY_POLICY: &[u8] = &[0x30, 8, 0x30, 6, 0x06, 4, 0x55, 0x1d, 0x20, 0];

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_server_delays_failover_by_a_second_and_an_untrusted_server_does_not_delay_it() {
+    async fn failover_waits_a_second_for_an_unresponsive_server_but_not_for_an_untrusted_one() {
         let (host, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
         assert_eq!((host.unwrap(), seconds), ("good".into(), 2));
         let (error, seconds) = try_all(&["silent", "foreign"]).await;

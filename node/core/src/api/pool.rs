@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_request_waits_behind_watches_and_idle_connections_are_closed() {
+    async fn pool_opens_more_connections_when_watches_fill_them_and_closes_idle_ones() {
         let (pool, attempts) = pool(0);
         let open = watches(&pool, 1000).await.unwrap();
         watches(&pool, 1).await.unwrap();

@@ -126,8 +126,8 @@ impl Servers {
         list[self.current.load(Ordering::Relaxed) % list.len()].url()
     }
 
-    /// Records a new connection to `server`, and closes the connections to other servers. Heartbeats show whether a server works only if
-    /// the watches go to the same one.
+    /// Records a new connection to `server`, and closes the connections to all other servers. Heartbeats and watches must use the same
+    /// server, because otherwise a successful heartbeat would not show that the watches work.
     pub(super) fn connected(&self, server: Server, socket: &Arc<TcpStream>) {
         let mut open = self.open.lock();
         if let Some(index) = self.list.read().iter().position(|known| *known == server) {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn learning_servers_keeps_the_current_one_and_the_configured_ones() {
+    fn updating_the_discovered_api_servers_keeps_the_current_server_and_the_configured_ones() {
         let servers = Servers::parse(&["https://10.0.0.2:6443".into()]).expect("valid");
         servers.learn(vec![
             ([10, 0, 0, 1].into(), 6443),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn failover_leaves_a_failing_server_and_closes_its_connection() {
+    fn failover_switches_to_the_next_server_and_closes_the_connection_to_the_failing_one() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");

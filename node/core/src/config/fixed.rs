@@ -1,4 +1,4 @@
-//! Settings of the kubelet that have one value in the agent. `/configz` shows them.
+//! The kubelet settings that have a fixed value in the agent and cannot be configured. `/configz` shows them.
 
 use std::time::Duration;
 

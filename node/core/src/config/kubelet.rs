@@ -1,4 +1,5 @@
-//! The settings that a KubeletConfiguration has too, named as its fields, and those of the container runtime. Plain data.
+//! The node's settings that also exist in a KubeletConfiguration, with the same field names, and the settings of the container runtime.
+//! This module has only plain data types.
 //!
 //! Upstream: `pkg/kubelet/apis/config/types.go`.
 
@@ -47,7 +48,7 @@ pub enum CpuManagerPolicy {
 pub struct CpuManagerPolicyOptions {
     /// Containers get whole cores, with all their threads.
     pub full_pcpus_only: bool,
-    /// No pod runs on the reserved CPUs.
+    /// Whether all pods are kept off the reserved CPUs.
     pub strict_cpu_reservation: bool,
 }
 
@@ -108,7 +109,8 @@ pub struct KubeletConfig {
     pub cpu_cfs_quota: bool,
     /// Whether `memorySwap.swapBehavior` is `LimitedSwap`.
     pub limited_swap: bool,
-    /// Where between its memory request and its limit a container is throttled. With `None`, no container is.
+    /// The point between a container's memory request and its memory limit at which the container is throttled, as a fraction of that
+    /// range. With `None`, no container is throttled.
     pub memory_throttling_factor: Option<f64>,
     /// The cgroup driver. With `None`, a driver is chosen that suits the machine and the container runtime.
     pub cgroup_driver: Option<CgroupDriver>,
@@ -176,7 +178,8 @@ impl Default for KubeletConfig {
     }
 }
 
-/// Settings of the container runtime and of pulls, named as k3s' flags. Paths are absolute; None is the default.
+/// The settings of the container runtime and of image pulls. The fields are named after the corresponding k3s flags. Paths are absolute,
+/// and `None` selects the default.
 #[derive(Debug, Clone, Default)]
 pub struct RuntimeConfig {
     /// The path of `registries.yaml`.

@@ -7,7 +7,8 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use tower::Service;
 
-/// Called after each call with the request, and the head of the response, if there was one.
+/// A callback that runs after each HTTP request. It receives the request's method and URI, the response's status and headers if there was a
+/// response, and the request's duration.
 type OnResponse = fn(&Method, &Uri, Option<(StatusCode, &HeaderMap)>, Duration);
 
 /// A wrapper around a client that records the duration and result of each call.

@@ -47,7 +47,8 @@ impl From<MountError> for Status {
     }
 }
 
-/// Converts a mount error for commands, which also print an error's sources. The message already includes the cause.
+/// Converts a mount error into an I/O error that has only its message and no source. The message already includes the cause, which CLI
+/// commands would otherwise print twice, because they also print an error's sources.
 impl From<MountError> for io::Error {
     fn from(error: MountError) -> io::Error {
         io::Error::other(error.to_string())

@@ -1,4 +1,4 @@
-//! Which ConfigMaps, Secrets and PersistentVolumeClaims a pod's spec refers to. Pure.
+//! Finds the ConfigMaps, Secrets and PersistentVolumeClaims that a pod's spec refers to. It does no I/O.
 //!
 //! Upstream: `pkg/api/v1/pod/util.go`.
 

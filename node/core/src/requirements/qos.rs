@@ -1,4 +1,5 @@
-//! Quality of service: the class that the API shows and the cgroup tree follows, and the OOM score. Pure.
+//! Computes a pod's QoS class, which the API shows and which determines its parent cgroup, and the OOM score adjustment of its containers.
+//! It does no I/O.
 
 use component_helpers::{QosClass, pod_qos};
 use corev1_helpers::TypedPod;
@@ -43,7 +44,8 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -
     }
 }
 
-/// Returns each container's equal share of the pod-level memory request that exceeds the containers' own requests.
+/// Returns the part of the pod-level memory request that exceeds the sum of the containers' own requests, divided by the number of
+/// containers.
 fn unclaimed(pod: &Pod) -> i64 {
     let count = i64::try_from(spec::all_containers(pod).count()).unwrap_or(i64::MAX);
     match requested_as_a_whole(pod, "memory") {

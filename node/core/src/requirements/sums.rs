@@ -1,4 +1,5 @@
-//! The requests and limits of a whole pod: its pod-level resources (KEP-2837), or else the total of its containers. Pure.
+//! Computes the requests and limits of a whole pod: its pod-level resources (KEP-2837), or else the total of its containers. It does no
+//! I/O.
 
 use component_helpers::resource::{
     Field, Options, PodView, ResourceList, aggregate_containers, is_pod_level, pod_total,
@@ -30,7 +31,8 @@ fn amount_in(list: &ResourceList, name: &str) -> Option<i64> {
     })
 }
 
-/// A pod-level request or limit, if the resource can have one.
+/// Returns the pod-level request or limit for the resource `name`. Returns `None` if it is not set, or if the resource is not supported at
+/// pod level.
 fn pod_level(pod: &Pod, field: Field, name: &str) -> Option<i64> {
     let list = TypedPod::defaulted(pod).pod_level(field)?;
     amount_in(&list, name).filter(|_| is_pod_level(name))
@@ -51,7 +53,7 @@ pub(super) fn requested_as_a_whole(pod: &Pod, name: &str) -> Option<i64> {
     pod_level(pod, Field::Requests, name)
 }
 
-/// The pod-level limit; 0 if there is none.
+/// Returns the pod-level limit (`spec.resources.limits`) for the resource `name`, or 0 if there is none.
 pub fn limit_as_a_whole(pod: &Pod, name: &str) -> i64 {
     pod_level(pod, Field::Limits, name).unwrap_or(0)
 }
@@ -93,8 +95,8 @@ pub struct PodResources {
 }
 
 impl PodResources {
-    /// Returns the larger of each request and limit. A pod's limits are raised first and lowered last, so that no container has more than
-    /// its pod.
+    /// Returns, for each request and limit, the larger of its values in `self` and `other`. During a resize, a pod's limits are raised
+    /// before those of its containers and lowered after them, so that no container has a higher limit than its pod.
     pub fn widest(self, other: PodResources) -> PodResources {
         let limit = |a: i64, b: i64| if a == 0 || b == 0 { 0 } else { a.max(b) };
         PodResources {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_resources_are_pod_level_or_the_total_of_its_containers() {
+    fn pod_level_resources_are_used_if_set_and_otherwise_the_total_of_the_containers() {
         let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
         let a = json!({"name": "a", "resources": limits("1", "1Ki")});
         let b = json!({"name": "b", "resources": {"requests": {"cpu": "500m"}}});

@@ -1,4 +1,4 @@
-//! How much swap a container may use (KEP-2400). Pure.
+//! Computes how much swap a container may use (KEP-2400). It does no I/O.
 //!
 //! Upstream: `GetContainerSwapBehavior` in `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use super::{QosClass, amount, limit, qos_class, request};
 use crate::spec;
 
-/// The swap that pods share under `LimitedSwap`. The default is `NoSwap`.
+/// The amounts of swap and memory that pods share under `LimitedSwap`. The default value, with no swap, stands for `NoSwap`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Swap {
     pub swap_bytes: u64,

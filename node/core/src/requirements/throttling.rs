@@ -1,4 +1,4 @@
-//! The memory usage above which the kernel throttles a container or a pod: `memory.high` of cgroup v2 (KEP-2570). Pure.
+//! Computes the memory usage above which the kernel throttles a container or a pod: `memory.high` of cgroup v2 (KEP-2570). It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`, `pkg/kubelet/cm/helpers_linux.go`.
 
@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::{amount, limit, limit_as_a_whole, request, requested};
 
-/// The smallest page size. A kernel with larger pages rounds down further.
+/// The smallest memory page size, in bytes, to which `memory.high` is rounded down. A kernel with larger pages rounds the value down
+/// further.
 const PAGE_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +19,7 @@ pub struct Throttling {
 }
 
 impl Throttling {
-    /// Returns a container's `memory.high` in bytes, or `None` if it is not throttled on its own.
+    /// Returns a container's `memory.high` in bytes, or `None` if the container's own cgroup is not throttled.
     pub fn of_container(self, pod: &Pod, container: &Container) -> Option<u64> {
         let [request, limit] = [request, limit].map(|read| {
             read(container, "memory").map_or(0, |q| amount("memory", &q).unsigned_abs())
@@ -55,7 +56,7 @@ mod tests {
     use crate::spec;
 
     #[test]
-    fn throttling_begins_between_request_and_limit() {
+    fn the_memory_throttling_threshold_is_between_the_request_and_the_limit() {
         let throttling = Throttling {
             factor: 0.5,
             node_bytes: 100 << 20,

@@ -1,4 +1,4 @@
-//! Converts a pod's ephemeral containers to regular `Container` values. Pure.
+//! Converts a pod's ephemeral containers to regular `Container` values. It does no I/O.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 

@@ -1,7 +1,8 @@
-//! Verifies that a server is a master of the cluster, whichever name or address has led to it.
+//! Verifies that a server is a master of the cluster, regardless of the name or address at which it was reached.
 //!
-//! A DNS name, a load balancer or a forwarded port is in no certificate unless `--tls-san` names it. The CA also signs the nodes'
-//! certificates, so it alone proves too little. The verifier therefore asks for a name that every master has and no node can get.
+//! A master's certificate has the name or address of a DNS entry, a load balancer or a forwarded port only if `--tls-san` names it. A
+//! signature of the cluster's CA is not enough, because that CA also signs the nodes' certificates. The verifier therefore requires a name
+//! that every master's certificate has and that no node can get.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Computes the LoadBalancer pool addresses that this node may hold, and how well it would serve each. Pure.
+//! Computes the LoadBalancer pool addresses that this node may hold, and how well it would serve each. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,11 +11,12 @@ use crate::services::{Endpoint, ServiceInfo, ServiceState};
 // The parts of a penalty. Nodes of all versions compare the sums, so the numbers must stay.
 const MOST_ENDPOINTS_UNREACHABLE: u8 = 2;
 const ALL_ENDPOINTS_UNREACHABLE: u8 = 4;
-/// The penalty of a node that reaches no master. It receives no updates, so its endpoints may be gone.
+/// The penalty that makes a node a worse candidate for announcing an address while it reaches no master. Such a node receives no updates,
+/// so the endpoints that it knows may be gone.
 pub(super) const WITHOUT_MASTERS: u8 = 16;
 pub(super) const NOT_FORWARDING: u8 = 32;
 
-/// How well this node would serve an address.
+/// How suitable this node is for holding an address of the load balancer pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fitness {
     /// The penalty for the node's problems in serving the address; 0 if there are none.
@@ -28,7 +29,7 @@ pub(super) struct Fitness {
 /// The addresses that this node may hold, each with one of its Services and the node's fitness for it.
 pub(super) type Candidates = BTreeMap<IpAddr, (Arc<ServiceInfo>, Fitness)>;
 
-/// The state of this node that decides its fitness for pool addresses.
+/// The state of this node that determines whether it is suitable to hold addresses of the load balancer pool.
 pub(super) struct OwnState<'a> {
     pub(super) name: &'a str,
     pub(super) problems: &'a [Problem],
@@ -45,7 +46,8 @@ pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-/// Returns the pool addresses that this node may hold. It must be able to serve every Service that shares an address.
+/// Returns the load balancer pool addresses that this node may hold. If several Services share an address, the node must be able to serve
+/// all of them.
 pub(super) fn candidates(state: &ServiceState, own: &OwnState<'_>) -> Candidates {
     let (mut all, mut barred) = (Candidates::new(), BTreeSet::new());
     for service in state.services().filter(|service| service.pool_address) {

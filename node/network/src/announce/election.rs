@@ -1,8 +1,12 @@
-//! The election of the node that holds each address of a link: like VRRP, with one advertisement for all addresses of a node. Pure.
+//! Elects the node that holds each address on a link. The protocol resembles VRRP, but one advertisement covers all addresses of a node.
+//! This module does no I/O.
 //!
-//! Only holders send advertisements. A candidate takes an address that nobody has claimed for a timeout plus a delay; a higher priority for
-//! that address gives a shorter delay. It first probes whether another host has the address (RFC 5227). Of two holders, the one with the
-//! higher penalty yields, or else the one with the lower priority. Only a lasting difference in penalties moves a held address.
+//! Only holders send advertisements. A candidate takes an address when nobody has advertised it for a timeout plus a delay; the higher the
+//! candidate's priority for that address, the shorter the delay. Before that, it probes whether another host has the address (RFC 5227).
+//!
+//! Each node also has a penalty, which is higher the less fit it is to serve the address. If two nodes hold the same address, the one with
+//! the higher penalty gives it up or, at equal penalties, the one with the lower priority. An address that has a holder moves only if a
+//! difference in penalties persists.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,24 +19,27 @@ use super::candidates::{Fitness, NOT_FORWARDING, WITHOUT_MASTERS};
 use super::packets::{Claim, as_ipv6};
 
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
-/// The time after which a silent holder counts as gone: three missed advertisements.
+/// The time without an advertisement after which the node that holds an address counts as gone. It corresponds to three missed
+/// advertisements.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the candidate with the lowest priority takes a free address.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
-/// How long the reply to a probe is awaited after a holder has fallen silent. No other host can have had the address until then.
+/// How long to wait for a reply to the conflict probe for an address whose holder has stopped advertising it. A short wait is enough, since
+/// no other host can have had the address until then.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The number of probes for an address that had no recent holder. This and the next two constants are `PROBE_NUM`, `PROBE_MIN` and
-/// `ANNOUNCE_WAIT` of RFC 5227, since a sleeping host responds late.
+/// The number of probes for an address that no node has held recently. This and the next two constants follow `PROBE_NUM`, `PROBE_MIN` and
+/// `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host that uses the address responds late.
 const PROBE_NUM: u32 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
-/// The time until an address that another host has is probed again.
+/// The delay before an address is probed again after another host was found to be using it.
 const CONFLICT_RETRY: Duration = Duration::from_secs(2);
-/// A holder defends its address once in this time, and gives it up at a second conflict (RFC 5227, 2.4 b).
+/// The period within which the holder of an address defends it against only one conflict. At a second conflict within this period it gives
+/// the address up (RFC 5227, 2.4 b).
 const DEFEND_INTERVAL: Duration = Duration::from_secs(12);
-/// How long a holder must have had a worse penalty before this node takes its address. Within this time all nodes notice that the masters
-/// are gone or back, and the holder's connections can end.
+/// How long the node that holds an address must have been less fit for it (a higher penalty) than this node, before this node takes the
+/// address over. Within this time all nodes notice that the masters are gone or back, and the holder's connections can end.
 const PREEMPT_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
@@ -74,8 +81,8 @@ struct Candidacy {
 }
 
 impl Candidacy {
-    /// Schedules taking the address after `free_at` plus a delay, unless another node takes it first. Nodes that serve the address well
-    /// have shorter delays.
+    /// Makes this node a backup for the address. It will try to take the address at `free_at` plus a delay, unless another node takes it
+    /// first. The delay is shorter for a node with a higher priority for the address and without penalties.
     fn wait(&mut self, free_at: Instant, better_since: Option<Instant>) {
         let rank = 1.0 - self.priority as f64 / u64::MAX as f64;
         let rank = rank + f64::from(self.fitness != Fitness::default());
@@ -189,7 +196,8 @@ impl Election {
         }
     }
 
-    /// Records that the last holder still responds for the address, although its advertisements are lost or its agent is restarting.
+    /// Records that the node that last held the address still answers probes for it. This happens when that node's advertisements are lost,
+    /// or while its agent is restarting.
     pub(super) fn holder_responded(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address)
             && matches!(own.state, State::Probing { .. })
@@ -308,14 +316,15 @@ impl Election {
             .filter_map(|(address, own)| own.is_held().then_some(*address))
     }
 
-    /// Returns the held addresses that this node's proxy rules forward, with or without a running agent.
+    /// Returns the addresses that this node holds and for which its proxy rules forward traffic. Those rules keep working while the agent
+    /// is not running.
     pub(super) fn forwarded(&self) -> impl Iterator<Item = IpAddr> {
         let is_forwarded =
             |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
         self.held().filter(is_forwarded)
     }
 
-    /// Whether this node responds to a request for the address.
+    /// Returns whether this node holds `address`, and therefore answers ARP and NDP requests for it.
     pub(super) fn holds(&self, address: IpAddr) -> bool {
         self.addresses.get(&address).is_some_and(Candidacy::is_held)
     }

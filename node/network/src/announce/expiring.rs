@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::{AddressAddRequest, Handle};
 
-/// Builds a request that adds an address which expires after `lifetime_seconds`.
+/// Builds a netlink request that adds an address which expires after `lifetime_seconds`.
 ///
-/// The address does not become the source of new connections: an IPv4 address has no subnet and follows the interface's own, and an IPv6
-/// address is deprecated. The scope `host` would sort it first, where programs take it for the machine's own.
+/// The address does not become the source of new connections: an IPv4 address has no subnet and is listed after the interface's own
+/// address, and an IPv6 address is marked as deprecated. The scope `host` is not used, because the address would then be listed first, and
+/// programs would take it for the machine's own.
 ///
 /// Programs that list addresses see an IPv4 address under `label` in place of the interface's name.
 pub(super) fn expiring_address(

@@ -12,7 +12,7 @@ use super::packets::Mac;
 use crate::error::NetworkError;
 use crate::kernel::notifications::LinkWatch;
 
-/// An interface with ARP and NDP.
+/// A network interface on which ARP and NDP can be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) index: u32,
@@ -35,15 +35,16 @@ impl Link {
         }
     }
 
-    /// Returns the interface's subnet that contains `address`, where `address` is not the interface's own.
+    /// Returns the subnet of this interface that contains `address`. A subnet in which `address` is the interface's own address does not
+    /// count.
     fn subnet(&self, address: IpAddr) -> Option<IpNet> {
         let mut own = self.addresses.iter().copied();
         own.find(|own| own.contains(&address) && own.addr() != address)
     }
 }
 
-/// The current interfaces. They are read again on a thread of their own: while pods start, the kernel can take seconds for that,
-/// and a holder that is silent for one second loses its addresses.
+/// The node's current network interfaces. They are refreshed on a separate thread, because the kernel can take seconds to list them while
+/// pods start. A node that sends no advertisement for one second loses the addresses that it announces.
 pub(super) struct Links {
     pub(super) current: Vec<Link>,
     watch: LinkWatch,
@@ -117,7 +118,7 @@ fn ip(address: Option<SockaddrStorage>) -> Option<IpAddr> {
     v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }
 
-/// The interface in the subnet of `address`, or else the one named by `--network-interface`.
+/// Returns the interface on which to announce `address`: the one in the same subnet, or else the one named by `--network-interface`.
 pub(super) fn find<'a>(
     links: &'a [Link],
     address: IpAddr,

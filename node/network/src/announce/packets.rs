@@ -1,4 +1,5 @@
-//! The packets of ARP (RFC 826, 5227) and NDP (RFC 4861), and the advertisements of the election, without their Ethernet header. Pure.
+//! Builds and parses the packets of ARP (RFC 826, 5227) and NDP (RFC 4861), and the advertisements with which nodes elect the holder of an
+//! address. The packets have no Ethernet header. This module does no I/O.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -74,8 +75,9 @@ pub(super) fn mac_text(mac: &Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// Returns the address that the sender of an ARP or NDP packet uses as its own. Every packet counts as a claim (RFC 5227, 2.4), because
-/// Linux does not announce IPv4 addresses, and shows them only as the sender of its requests.
+/// Returns the IP address that the sender of an ARP or NDP packet uses as its own. Any packet counts as a claim to that address, not only
+/// an announcement (RFC 5227, 2.4). The reason is that Linux does not announce IPv4 addresses, so they appear only as the sender address of
+/// its requests.
 pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
     if let Some([_, rest @ ..]) = bytes.strip_prefix(&ARP_HEADER) {
         return Some((*rest.get(6..)?.first_chunk::<4>()?).into());
@@ -184,12 +186,15 @@ pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) address: IpAddr,
-    /// The sender's penalty for the address (higher is worse), or `None` if it has just released the address.
+    /// How unsuitable the sender is to hold the address (higher is worse), or `None` if it has just released the address.
     pub(super) penalty: Option<u8>,
 }
 
-/// Encodes a node's claims as advertisement packets: the magic, the node's id, a count, and for each claim one byte and 16 bytes of
-/// address. That byte is 0 for a release, and otherwise the penalty plus 1. Version 0.3 sends only 0 and 1, and reads any other value as 1.
+/// Encodes a node's claims to pool addresses as advertisement packets. A packet has the magic bytes, the node's id, the number of claims,
+/// and for each claim one penalty byte and a 16-byte address.
+///
+/// The penalty byte is 0 if the node releases the address, and otherwise the node's penalty plus 1. Version 0.3 sends only 0 and 1, and
+/// reads any other value as 1.
 pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
     claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
         let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();

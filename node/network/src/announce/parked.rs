@@ -1,8 +1,8 @@
-//! Parks pool addresses on their interfaces while the agent restarts. The kernel then responds for them, so they do not move and their
-//! connections survive.
+//! Keeps load balancer pool addresses on this node while the agent restarts, by temporarily adding ("parking") them on their interfaces.
+//! The kernel then responds for these addresses, so they do not move to another node and their connections survive.
 //!
-//! Other nodes probe an address before they take it, and leave it to a holder that responds. The proxy's rules keep forwarding, and reject
-//! all other ports. If the agent does not come back, the address expires.
+//! Other nodes probe an address before they take it, and do not take it if its holder responds. Meanwhile the proxy's rules keep forwarding
+//! Service traffic, and reject all other ports. If the agent does not come back, the address expires.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,8 +14,8 @@ use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
 use crate::kernel::netlink::{addresses, connect};
 
-/// The lifetime of a parked address. It is longer than the restart of a master on a slow machine, and short enough for proxy rules that get
-/// no endpoint updates meanwhile.
+/// How long a pool address stays on its interface ("parked") while the agent restarts, in seconds. It is longer than the restart of a
+/// master on a slow machine. It is also short enough to be safe for the proxy's rules, which get no endpoint updates during that time.
 pub(super) const LIFETIME_SECONDS: u32 = 60;
 const LABEL: &str = "xebec-pool";
 
@@ -30,8 +30,8 @@ fn request(netlink: &Handle, (link, address): (u32, IpAddr)) -> AddressAddReques
     expiring_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
 }
 
-/// Assigns the addresses to their interfaces, so that the kernel responds for them while the agent is down. An address that cannot be
-/// parked moves to another node.
+/// Assigns the load balancer addresses to their network interfaces, so that the kernel answers for them while the agent is down. If an
+/// address cannot be assigned, another node takes it over.
 pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     if addresses.is_empty() {
         return;
@@ -60,7 +60,7 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     }
 }
 
-/// Returns the parked addresses that have not expired.
+/// Returns the pool addresses that the previous agent left on their interfaces ("parked") for its restart, and that have not expired since.
 pub(super) async fn still_parked(checkpoint: &Checkpoint) -> Parked {
     let (Some(saved), Ok(netlink)) = (checkpoint.load::<Parked>(), connect()) else {
         return Parked::new();

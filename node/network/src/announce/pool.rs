@@ -28,13 +28,14 @@ use crate::local_node::LocalNode;
 use crate::routes::{Balancing, Published};
 use crate::services::{ServiceCache, ServiceState};
 
-/// How long after a host's last advertisement its ARP and NDP packets are not treated as a conflict, because the election decides.
+/// How long a host counts as an election peer after its last advertisement. A peer's ARP and NDP packets are not treated as an address
+/// conflict, because the election decides which peer holds the address.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after its last advertisement a node that responds for an address still counts as its holder.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
 /// The maximum number of peers that are tracked. Advertisements are not authenticated, so their senders need a limit.
 const MAX_PEERS: usize = 4096;
-/// The time between two Events about one conflict.
+/// The minimum time between two Events about the same address conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The inputs and outputs of the task that announces pool addresses.
@@ -52,14 +53,17 @@ pub(crate) struct Pool {
     pub(crate) routes: watch::Receiver<Option<Published>>,
     /// The channel that publishes the pool addresses that this node holds.
     pub(crate) balancing: watch::Sender<Balancing>,
-    /// The checkpoint of the addresses that the kernel holds while the agent restarts.
+    /// The checkpoint that records the parked addresses: the pool addresses for which the kernel keeps responding while the agent restarts.
     pub(crate) parked: Checkpoint,
-    /// The standby process that parks the addresses after a crash of the agent. Only the `xebec` binary can run it.
+    /// The standby process that assigns the held pool addresses to their interfaces if the agent crashes, so that the kernel keeps
+    /// responding for them. Only the `xebec` binary can run it.
     pub(crate) standby: Option<Standby>,
 }
 
-/// Announces the pool addresses until `stop`, and then parks those that it holds. It uses neither sockets nor timers while no Service has a
-/// pool address.
+/// Announces the addresses of the load balancer pool until `stop` is cancelled. It then assigns the addresses that this node holds to their
+/// interfaces, so that the kernel responds for them while the agent is down.
+///
+/// It uses neither sockets nor timers while no Service has a pool address.
 pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
     let (mut announcer, resumed) = (None, still_parked(&pool.parked).await);
     let checkpoint = pool.parked.clone();
@@ -155,7 +159,8 @@ impl Pool {
 /// The state of the pool address announcer: its packet sockets, and an election for each link that has had a candidate address.
 struct Announcer {
     node: u64,
-    /// All pool addresses, including those that this node may not hold now: it may be the next to have a local endpoint.
+    /// All addresses from the load balancer pool, including those that this node is not allowed to hold now, because this node may be the
+    /// next one to get a local endpoint.
     addresses: BTreeSet<IpAddr>,
     /// For each pool address, the MAC address of the node that last held it, and when that was last confirmed.
     holders: BTreeMap<IpAddr, (Mac, Instant)>,
@@ -163,7 +168,7 @@ struct Announcer {
     segments: BTreeMap<u32, Segment>,
     /// The addresses for which an Event has reported that no link can announce them.
     unplaced: BTreeSet<IpAddr>,
-    /// When each other node last advertised.
+    /// The time of the last election advertisement from each other node, keyed by the node's MAC address.
     peers: BTreeMap<Mac, Instant>,
     /// The time at which an Event last reported, for each address, that another host is using it.
     conflicts: BTreeMap<IpAddr, Instant>,
@@ -206,7 +211,8 @@ impl Announcer {
         })
     }
 
-    /// Assigns each candidate address to the election on its link, if that link is up.
+    /// Adds each pool address that this node could hold to the election on the network interface where it would be announced. Skips
+    /// interfaces that are down.
     fn place(&mut self, pool: &Pool, resumed: &Parked) -> Result<(), AnnounceError> {
         let (links, now) = (&self.links.current, Instant::now());
         let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
@@ -404,7 +410,8 @@ impl Announcer {
         Ok(())
     }
 
-    /// Returns the held addresses that the node's proxy rules keep forwarding while the agent is down.
+    /// Returns the pool addresses that this node holds and whose traffic its proxy rules keep forwarding even while the agent is down. Each
+    /// comes with its network interface.
     fn forwarded(&self) -> Parked {
         let segments = self.segments.iter();
         segments

@@ -1,4 +1,4 @@
-//! Packet sockets: they send on any interface, and receive one EtherType from all.
+//! Packet sockets. Each can send on any interface, and receives the frames of one EtherType from all interfaces.
 
 use std::io;
 use std::net::{Ipv6Addr, UdpSocket};

@@ -1,8 +1,9 @@
-//! A standby process that runs beside an agent which holds pool addresses, and parks them if the agent exits without doing so.
+//! A standby process that runs beside an agent which holds addresses of the load balancer pool. If the agent exits without parking these
+//! addresses, the standby process parks them: it assigns them to their interfaces, so that the kernel responds for them.
 //!
-//! It detects the agent's exit through its standard input. It then listens in the agent's place, because an address that another node has
-//! taken, as during a partition of the link, must not get two holders. It exits when the addresses expire, or when the next agent or `xebec
-//! halt` kills it.
+//! The process detects the agent's exit through its standard input. It then listens for other nodes' advertisements and gives up any
+//! address that another node has taken, for example during a partition of the link, so that no address has two holders. It exits when the
+//! parked addresses expire, or when the next agent or `xebec halt` kills it.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -44,7 +45,8 @@ impl Standby {
         }
     }
 
-    /// Replaces the process if the addresses have changed, or if it has ended.
+    /// Sets the pool addresses that the standby process takes care of if the agent crashes. The process is replaced if the addresses have
+    /// changed, or if it has exited.
     pub(super) fn set(&mut self, held: Parked) {
         let has_ended = |process: &mut Child| !matches!(process.try_wait(), Ok(None));
         if held == self.held && !self.process.as_mut().is_some_and(has_ended) {
@@ -74,7 +76,8 @@ impl Standby {
     }
 }
 
-/// Kills the standby process of the agent with this directory. The addresses that it has parked stay.
+/// Kills the standby process that belongs to the agent with the directory `agent_dir`. The pool addresses that the process has assigned to
+/// interfaces stay assigned.
 pub(crate) async fn end(agent_dir: &Path) {
     for process in subprocess::find(NAME, agent_dir) {
         process.signal(Signal::KILL);

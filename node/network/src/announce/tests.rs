@@ -230,7 +230,7 @@ fn pool_address_follows_the_endpoint_with_external_traffic_policy_local() {
 }
 
 #[test]
-fn virtual_ip_is_announced_is_never_a_source_address_and_expires() {
+fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless_renewed() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -326,7 +326,7 @@ fn an_address_of_another_host_is_taken_only_once_it_is_free() {
 }
 
 #[test]
-fn link_that_drops_advertisements_is_reported_and_has_one_holder() {
+fn address_keeps_one_holder_and_a_conflict_is_reported_if_the_link_drops_advertisements() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -376,7 +376,7 @@ fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache
 }
 
 #[test]
-fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts() {
+fn pool_address_stays_on_its_node_despite_lost_broadcasts_and_an_agent_restart() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -417,7 +417,7 @@ fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts()
 }
 
 #[test]
-fn host_that_later_uses_a_held_address_is_detected_by_its_requests() {
+fn address_conflict_is_detected_from_the_arp_or_ndp_requests_of_the_other_host() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }

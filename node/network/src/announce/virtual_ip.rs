@@ -69,8 +69,9 @@ impl VirtualIp {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }
 
-    /// Records that another machine of this cluster has held the address until now. The address is then taken at once, and probed a few
-    /// seconds later, because the kernel of a killed holder still responds.
+    /// Records that another machine of this cluster has held the virtual IP until now. This machine then takes the address immediately, and
+    /// probes for conflicts only a few seconds later. The delay is needed because the previous holder's kernel still answers for the
+    /// address after its process was killed.
     pub fn expect_handover(&mut self) {
         self.is_handover = true;
     }
@@ -102,12 +103,12 @@ impl VirtualIp {
             .find(|mac| links.iter().all(|own| own.mac != *mac))
     }
 
-    /// Takes the address or renews it, and announces it when that is due.
+    /// Adds the virtual IP to the interface or renews it there, and announces it on the network when an announcement is due.
     ///
     /// # Errors
     ///
-    /// After [`AnnounceError::InUse`], the machine that had the address first keeps it, which may be this one. Keep calling this method
-    /// after that error.
+    /// Returns [`AnnounceError::InUse`] if another machine also has the address. The machine that had the address first keeps it, and that
+    /// may be this one, so keep calling this method after that error.
     pub async fn hold(&mut self) -> Result<(), AnnounceError> {
         let (links, address, now) = (links::read(), self.address, Instant::now());
         let link = links::find(&links, address, self.interface.as_deref())?;
@@ -155,7 +156,7 @@ impl VirtualIp {
         probed
     }
 
-    /// Removes the address if it is held. Should that fail, it expires.
+    /// Removes the virtual IP address from the interface, if this machine holds it. If the removal fails, the address expires by itself.
     pub async fn release(&mut self) {
         let Some(held) = self.held.take() else {
             return;

@@ -23,7 +23,7 @@ const NAME: &str = "coredns-custom";
 const MAX_EVENTS: usize = 10;
 /// The most characters in an Event's message.
 const MAX_MESSAGE: usize = 1000;
-/// How soon a failed write, to the disk or of an Event, is repeated.
+/// The delay before a failed write to the disk, or a failed write of an Event, is retried.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 /// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`. `own` are

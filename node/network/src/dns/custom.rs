@@ -1,6 +1,8 @@
-//! The ConfigMap `coredns-custom` as k3s defines it: `*.server` holds server blocks, `*.override` more directives of the main block.
+//! Parses and evaluates the ConfigMap `coredns-custom` as k3s defines it: keys named `*.server` hold server blocks, and keys named
+//! `*.override` hold more directives for the main block.
 //!
-//! Pure. Invalid parts are skipped and reported; the rest takes effect. It must not know the API or sockets.
+//! Invalid parts are skipped and reported, and the rest takes effect. This module does no I/O, and must not depend on the API or on
+//! sockets.
 
 mod file;
 mod forward;
@@ -32,7 +34,8 @@ pub(super) type Files = BTreeMap<String, String>;
 /// Where k3s mounts the ConfigMap.
 const MOUNT: &str = "/etc/coredns/custom/";
 
-/// An error in `coredns-custom`, with its key and line. The affected part takes no effect.
+/// An error in the ConfigMap `coredns-custom`, with the ConfigMap key and the line at which it occurs. The part of the configuration that
+/// has the error is ignored.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}, line {line}: {error}")]
 pub(super) struct Problem {
@@ -95,7 +98,7 @@ struct Context<'a> {
     /// The addresses of the cluster DNS.
     own: &'a [IpAddr],
     key: &'a str,
-    /// The zones of the block.
+    /// The DNS zones of the CoreDNS server block that is being parsed.
     zones: Vec<Name>,
     is_main: bool,
     used: Vec<&'a str>,
@@ -122,7 +125,7 @@ impl<'a> Context<'a> {
         Ok(text)
     }
 
-    /// The zones that these words name, or else those of the block.
+    /// Parses `words` as DNS zones. If there are no words, returns the zones of the enclosing server block.
     fn zones_or_own(&self, words: &[&str]) -> Result<Vec<Name>, ConfigError> {
         match words {
             [] => Ok(self.zones.clone()),
@@ -274,7 +277,7 @@ pub(super) type ClusterLookup<'a> = &'a dyn Fn(&Name) -> Option<Outcome>;
 pub(super) struct Custom {
     main: Block,
     blocks: Vec<Block>,
-    /// Zones, each with the index of its block.
+    /// The configured DNS zones, each with the index of the server block that handles it.
     zones: BTreeMap<Name, usize>,
 }
 
@@ -360,8 +363,8 @@ impl Custom {
         self.blocks.push(block);
     }
 
-    /// Returns the zone and server block that serve a name, or `None` for the main block. A parent zone of the cluster's domain does not
-    /// hide that domain.
+    /// Returns the zone and the custom server block that serve `name`, or `None` if the main server block serves it. A custom zone that is
+    /// a parent of the cluster's `domain` does not serve the names within that domain.
     pub(super) fn block_of(&self, name: &Name, domain: &Name) -> Option<(&Name, &Block)> {
         if self.zones.is_empty() {
             return None;

@@ -35,11 +35,11 @@ pub(super) struct Settings {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Update {
     Change(Change),
-    /// The data of `coredns-custom`.
+    /// The data of the ConfigMap `coredns-custom`.
     Custom(Files),
     Nodes(NodeAddresses),
-    /// Tells the process that all state was sent and that it should serve. Until Services are `known`, queries for cluster names get a
-    /// server failure.
+    /// Tells the DNS process that the agent has sent all state, and that it should start serving. While `known` is false, the Services are
+    /// not known yet, and queries for cluster names get SERVFAIL.
     Serve {
         known: bool,
     },

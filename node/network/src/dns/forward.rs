@@ -105,7 +105,8 @@ impl Forwarder {
         Some(known)
     }
 
-    /// Asks one resolver after the other; `None` when none answers. The response has the query's id.
+    /// Answers `query` from the cache, or else by asking the upstream resolvers one after the other. Returns `None` if none of them
+    /// answers. The response has the query's ID.
     pub(super) async fn ask(
         &self,
         query: &[u8],

@@ -158,10 +158,10 @@ pub fn cluster_dns_metrics() -> String {
     page.finish()
 }
 
-/// The label `server`, as in CoreDNS's usual configuration.
+/// The value of the label `server` in the DNS metrics. It is the same as with CoreDNS's usual configuration.
 pub(super) const SERVER: &str = "dns://:53";
 
-/// The label `rcode` of a response's bytes.
+/// Returns the value of the metric label `rcode` for a raw DNS response.
 pub(super) fn code_label(response: &[u8]) -> &'static str {
     match response
         .get(3)

@@ -1,6 +1,6 @@
 //! Classifies a DNS name by its form alone.
 //!
-//! Pure. It must not know which Services exist.
+//! This module does no I/O, and must not know which Services exist.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

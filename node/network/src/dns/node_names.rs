@@ -1,4 +1,5 @@
-//! The names of nodes, which resolve to their InternalIPs and back, as with the file `NodeHosts` of k3s. Pure.
+//! DNS records for nodes: a node's name resolves to its InternalIPs, and those resolve back to the name, as with the file `NodeHosts` of
+//! k3s. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -42,8 +42,9 @@ async fn ask(socket: &tokio::net::UdpSocket, query: &[u8]) -> std::io::Result<us
     socket.recv(&mut [0; 512]).await
 }
 
-/// Sends probe queries to the cluster DNS; any response is a success. It queries from two source addresses: kube-proxy's iptables mode
-/// drops responses to untracked queries from loopback, and its nftables mode drops the tracked ones from the server's own address.
+/// Sends probe queries to the cluster DNS, and succeeds on any response. The queries are sent both from loopback and from the server's own
+/// address, because kube-proxy's rules can block either. Its iptables mode drops the responses to queries from loopback that conntrack does
+/// not track, and its nftables mode drops tracked queries from the server's own address.
 pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeError> {
     let open = |source: IpAddr| {
         let socket = connect_from(source, address).and_then(tokio::net::UdpSocket::from_std);

@@ -1,6 +1,7 @@
 //! Manages DNS processes: starts one, finds those of a previous agent and takes over their sockets, and stops them.
 //!
-//! Nothing about them is kept in a file, so a full disk changes nothing. This module must not know when to do which.
+//! No state about the processes is kept in a file, so this works on a full disk too. This module must not decide when processes are started
+//! or stopped.
 
 use std::io;
 use std::net::IpAddr;
@@ -39,12 +40,13 @@ pub(super) fn spawn(config: &DnsConfig, sockets: &Sockets) -> io::Result<(Child,
     Ok((child, UnixStream::from_std(ours)?))
 }
 
-/// The DNS processes of the agent with this directory.
+/// Returns the running DNS processes that belong to the agent whose directory is `agent_dir`.
 pub(super) fn find(agent_dir: &Path) -> Vec<Process> {
     subprocess::find(NAME, agent_dir)
 }
 
-/// Copies of a process's sockets, if they serve this address in this network namespace.
+/// Duplicates the UDP and TCP sockets of a running DNS `process`. Returns `None` unless they are bound to `address` in this network
+/// namespace.
 pub(super) fn sockets_of(process: &Process, address: IpAddr) -> Option<Sockets> {
     let pidfd = pidfd_open(Pid::from_raw(process.pid())?, PidfdFlags::empty()).ok()?;
     let copy = |number| {
@@ -70,7 +72,8 @@ pub(super) fn sockets_of(process: &Process, address: IpAddr) -> Option<Sockets> 
     (is_here && fits).then_some(sockets)
 }
 
-/// Lets processes finish their queries, and waits for their end.
+/// Sends SIGTERM to the DNS processes so that they finish their queries, and waits until they exit. A process that does not exit in time is
+/// killed.
 pub(super) async fn end(processes: Vec<Process>) {
     for process in &processes {
         process.signal(Signal::TERM);
@@ -83,7 +86,7 @@ pub(super) async fn end(processes: Vec<Process>) {
     }
 }
 
-/// Ends the cluster DNS of the agent with this directory.
+/// Kills the cluster DNS process that belongs to the agent with the directory `agent_dir`.
 pub async fn halt(agent_dir: &Path) {
     let found = find(agent_dir);
     found

@@ -1,6 +1,6 @@
-//! The records of the cluster's names, from the state of Services.
+//! Builds the DNS records for the cluster's names from the state of its Services.
 //!
-//! Pure: state and a classified name in, records out. It must not know messages or sockets.
+//! This module does no I/O: it takes that state and a classified name, and returns records. It must not know about DNS messages or sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -216,7 +216,8 @@ impl Zone<'_> {
         }
     }
 
-    /// SRV records of those ports whose name and protocol are wanted, with the addresses of their targets.
+    /// Returns the SRV records of the Service's ports whose name and protocol `matches` accepts, together with the address records of their
+    /// targets.
     fn ports(
         &self,
         name: &Name,

@@ -1,4 +1,4 @@
-//! The host's resolvers: the file that names them, read again when it changes.
+//! Reads the host's DNS resolvers from its `resolv.conf` file, and reads the file again when it changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
@@ -15,10 +15,11 @@ use super::resolver::Resolver;
 const MAX_RESOLVERS: usize = 8;
 /// The file in which systemd-resolved lists the real upstream resolvers instead of its own stub.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
-/// systemd-resolved's own listener.
+/// The address of systemd-resolved's stub resolver.
 const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-/// The file that names the host's real resolvers.
+/// Returns the path of the `resolv.conf` that lists the host's real resolvers. That is `/etc/resolv.conf`, or systemd-resolved's own file
+/// if the former lists only the local stub resolver.
 pub fn host_resolv_conf() -> PathBuf {
     let usual = PathBuf::from("/etc/resolv.conf");
     let text = std::fs::read_to_string(&usual).unwrap_or_default();
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_local_resolver_has_its_interface() {
+    fn link_local_nameserver_keeps_its_interface_as_the_scope_id() {
         let text = "nameserver fe80::53%lo\nnameserver fe80::53%7\nnameserver fe80::53%absent0";
         let found: Vec<_> = nameservers(text)
             .map(|address| address.to_string())
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn resolv_conf_is_parsed_without_the_cluster_dns_address() {
+    fn cluster_dns_address_is_skipped_among_the_nameservers_of_resolv_conf() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let file = dir.path().join("resolv.conf");
         let own = "10.43.0.10".parse().expect("address");

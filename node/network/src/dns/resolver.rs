@@ -1,6 +1,7 @@
-//! One upstream resolver: how it is queried, and whether it is healthy.
+//! Queries one upstream DNS resolver, and tracks whether it is healthy.
 //!
-//! A failed query proves nothing, since a single name may be slow. It only starts health checks, which continue until one is answered.
+//! A failed query does not mark the resolver as unhealthy, since a single name may be slow to resolve. It only starts health checks, which
+//! continue until one is answered.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,12 +21,12 @@ use super::wire::is_response_to;
 
 /// How long a query may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a health check may take, and the time between two.
+/// The timeout of a health check, and also the interval between two health checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive failed health checks after which a resolver counts as down.
 const MAX_FAILS: u32 = 2;
-/// The buffer for one response, in bytes.
+/// The size of the buffer for one DNS response, in bytes.
 const MAX_MESSAGE_BYTES: usize = 65_535;
 
 #[derive(Debug)]
@@ -84,7 +85,7 @@ impl Resolver {
     }
 }
 
-/// Asks for the root's name servers until any response comes, or the resolver is no longer configured.
+/// Probes an upstream resolver with queries for the name servers of the root zone, until it sends any response or is no longer configured.
 async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
     while let Some(resolver) = resolver.upgrade() {
         let mut query = Message::query();
@@ -155,7 +156,7 @@ pub(super) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> std
     stream.write_all(&bytes).await
 }
 
-/// Receives a message with its length before it.
+/// Reads one DNS message from a TCP stream, where it is preceded by its two-byte length.
 pub(super) async fn read_message(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut message = vec![0; usize::from(length)];

@@ -1,6 +1,7 @@
-//! Builds the response to a query: decides whether it is answered at once or forwarded, and truncates responses to size.
+//! Builds the response to a DNS query: it decides whether the query is answered at once or forwarded, and truncates responses that exceed
+//! the size limit.
 //!
-//! Pure. It must not know sockets.
+//! It does no I/O, and must not depend on sockets.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::records::{Lookup, TTL_SECONDS, Zone};
 use super::wire::has_several_answers;
 use crate::services::ServiceState;
 
-/// The largest UDP response in bytes: what crosses every network unfragmented (DNS Flag Day 2020).
+/// The maximum size of a UDP response, in bytes. A response of this size crosses every network without fragmentation (DNS Flag Day 2020).
 pub(super) const MAX_UDP_BYTES: u16 = 1232;
 /// The maximum size in bytes of a UDP response to a client that advertises no size.
 const CLASSIC_UDP_BYTES: u16 = 512;
@@ -39,7 +40,8 @@ pub(super) enum Transport {
 pub(super) enum Decision {
     /// Send this response.
     Reply(Box<Message>),
-    /// Forward to these resolvers, or to the host's if there are none. Without a `chase`, the query is forwarded unchanged.
+    /// The query is forwarded to the resolvers in `to`, or to the host's resolvers if that is `None`. If `chase` is set, the name that it
+    /// still has to resolve is looked up; otherwise the query is forwarded unchanged.
     Forward {
         to: Option<Arc<Forwarder>>,
         chase: Option<Box<Chase>>,
@@ -48,11 +50,12 @@ pub(super) enum Decision {
     Silence,
 }
 
-/// A partial response that still needs the upstream answer for an alias's target or a rewritten name.
+/// A partial DNS response that still needs an upstream resolver's answer, either for the target of an alias (CNAME) or for a rewritten
+/// name.
 #[derive(Debug)]
 pub(super) struct Chase {
     reply: Message,
-    /// The name under which the client knows `target`.
+    /// The name that the client sees in the response in place of `target`, the name that is looked up upstream.
     name: Name,
     pub(super) target: Name,
     pub(super) kind: RecordType,
@@ -73,7 +76,7 @@ impl Chase {
     }
 }
 
-/// The cluster as the server knows it.
+/// The cluster data from which the DNS server answers queries: its zone, Services, node names and custom configuration.
 pub(super) struct Cluster<'a> {
     pub(super) zone: &'a Name,
     pub(super) server: IpAddr,
@@ -126,7 +129,8 @@ impl Cluster<'_> {
     }
 }
 
-/// Returns whether a query is the agent's probe, which no configuration may forward elsewhere.
+/// Returns whether a query is the agent's probe of the DNS server, which asks for the SOA record of the cluster's zone. Such a query must
+/// never be forwarded, whatever the configuration says.
 pub(super) fn is_probe(request: &Message, zone: &Name) -> bool {
     let query = request.queries.first();
     query.is_some_and(|query| query.query_type() == RecordType::SOA && query.name() == zone)
@@ -164,7 +168,8 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
     }
 }
 
-/// Follows aliases for as long as their targets are known here.
+/// Resolves a DNS query for `name`, and decides how to respond. It follows CNAME aliases for as long as this server can resolve their
+/// targets itself.
 fn resolve(
     request: &Message,
     mut name: Name,
@@ -204,7 +209,9 @@ fn resolve(
     reply(message)
 }
 
-/// Adds the answer about `asked`, which the client knows as `name`. An alias exists even if its target does not.
+/// Adds the records of `answer` to the response `message`, and returns the response. Records for the name `asked` are renamed to `name`,
+/// under which the client knows it. If `message` already holds an alias, an NXDOMAIN for the alias's target does not change the response
+/// code.
 fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name) -> Message {
     let renamed = answer.answers.iter_mut().filter(|r| r.name == *asked);
     renamed.for_each(|record| record.name = name.clone());
@@ -232,7 +239,7 @@ fn reply(message: Message) -> Decision {
     Decision::Reply(Box::new(message))
 }
 
-/// An empty response to a request.
+/// Builds a DNS response to `request` that has no records yet.
 fn response(request: &Message) -> Message {
     let mut message = Message::response(request.metadata.id, request.metadata.op_code);
     message.metadata.recursion_desired = request.metadata.recursion_desired;
@@ -410,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_of_external_names_are_followed_and_loops_end() {
+    fn chains_of_external_name_services_are_resolved_and_cycles_terminate() {
         let mut state = crowded(1);
         for (name, to) in [
             ("a", "b"),

@@ -1,6 +1,6 @@
-//! The sockets of the cluster DNS: receive, decide, answer; over UDP and TCP.
+//! The server of the cluster DNS, which receives queries and sends responses over UDP and TCP.
 //!
-//! It must not know how names are found.
+//! This module must not depend on how names are looked up.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const MAX_FORWARDED: usize = 1024;
 const MAX_CONNECTIONS: usize = 512;
 /// How long a TCP connection may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The buffer for one UDP query, in bytes.
+/// The size of the buffer for one UDP query, in bytes.
 const MAX_QUERY_BYTES: usize = 4096;
 /// How long queries in flight may continue after the server is stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -299,7 +299,8 @@ impl Server {
         Some(response)
     }
 
-    /// Counts a query and its response in the metrics.
+    /// Counts a query and its response in the metrics, and returns the response unchanged. Probes and queries without a response are not
+    /// counted.
     fn counted(&self, request: &Request, response: Option<Vec<u8>>) -> Option<Vec<u8>> {
         let response = response?;
         if is_probe(&request.message, &self.zone) {

@@ -1,4 +1,5 @@
-//! A concurrency limit whose last quarter is reserved for clients that use less than a quarter of it.
+//! Limits the number of concurrent DNS queries. The last quarter of the slots is reserved for clients that use less than a quarter of the
+//! slots.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

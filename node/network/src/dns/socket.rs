@@ -1,7 +1,7 @@
-//! The two listening sockets. They may be bound before the node has their address.
+//! The UDP and TCP sockets on which the cluster DNS listens. They may be bound before their address is assigned to the node.
 //!
-//! The address comes with the pod network, whose range the control plane assigns after the agent has started. It must
-//! not know what is served.
+//! That address is assigned together with the pod network, whose range the control plane allocates after the agent has started. This module
+//! must not depend on what is served on the sockets.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -43,8 +43,8 @@ impl Sockets {
     }
 }
 
-/// Opens a socket at `address`, or at another port of the same IP address if a program already uses this port, perhaps on all addresses of
-/// the machine.
+/// Opens a socket at `address` with `open`. If another program already uses that port, for example by listening on all addresses of the
+/// machine, it opens the socket at a free port of the same IP address instead.
 fn or_elsewhere<T>(
     address: SocketAddr,
     open: fn(SocketAddr) -> std::io::Result<T>,

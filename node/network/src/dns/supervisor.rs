@@ -1,7 +1,8 @@
-//! The agent's side of the cluster DNS: keeps one process serving each address, feeds it, probes it, and replaces it without a gap.
+//! The agent's side of the cluster DNS. It keeps one DNS process running for each address, sends it its data, probes it, and replaces it
+//! without losing queries.
 //!
-//! All processes of an address read from the same two sockets, which the agent holds too: a query that comes between two of them waits there.
-//! It must not know how names are resolved.
+//! All processes of an address read from the same two sockets, which the agent holds open too. A query that arrives between the end of one
+//! process and the start of the next waits in the socket. This module must not depend on how names are resolved.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -35,7 +36,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two updates to a DNS process, since each update scans all Services.
 const FEED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why a process no longer serves.
+/// The reason why the DNS process did not start or has stopped serving.
 #[derive(Debug, thiserror::Error)]
 enum ProcessError {
     #[error("cannot start the DNS process: {0}")]
@@ -52,7 +53,7 @@ enum ProcessError {
 pub(crate) struct Sources<'a> {
     pub(crate) client: kube::Client,
     pub(crate) services: &'a ServiceCache,
-    /// A function that returns the Services from the checkpoint.
+    /// A function that returns the Services that the node has saved in its checkpoint, if there are any.
     pub(crate) saved: &'a (dyn Fn() -> Option<Snapshot> + Sync),
     /// The cluster's nodes. Until they are listed, the nodes from the checkpoint are used.
     pub(crate) nodes: watch::Receiver<Option<Nodes>>,
@@ -102,7 +103,7 @@ impl Sources<'_> {
     }
 }
 
-/// Holds the sockets of the cluster DNS.
+/// The supervisor of the cluster DNS process. It holds the sockets on which that process serves.
 pub(crate) struct Supervisor {
     config: DnsConfig,
     zone: Name,
@@ -118,13 +119,13 @@ struct Listener {
     sockets: Sockets,
     /// Where the UDP socket is bound.
     address: SocketAddr,
-    /// The DNS processes of previous agents that still serve the sockets.
+    /// The DNS processes that earlier runs of the agent started, and that still serve this listener's sockets.
     former: Mutex<Vec<Process>>,
 }
 
 impl Supervisor {
-    /// Takes over the sockets of the DNS processes that a previous agent left, or opens new sockets. The node may get the addresses only
-    /// later. With `leave_port`, sockets on port 53 are replaced by sockets on other ports.
+    /// Takes over the sockets of the DNS processes that a previous agent left, or opens new sockets. The DNS addresses need not be assigned
+    /// to the node yet. With `leave_port`, port 53 is left free: sockets on it are replaced by sockets on other ports.
     pub(crate) async fn open(config: DnsConfig, leave_port: bool) -> Result<Supervisor, DnsError> {
         let zone = zone(&config.cluster_domain)?;
         let (mut others, mut inherited) = (process::find(&config.agent_dir), Vec::new());
@@ -207,7 +208,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts a process, ends the former ones once it is ready, and returns when it no longer serves.
+    /// Starts a new DNS process, and stops the previous ones once the new one is ready. It then supervises the new process, and returns an
+    /// error when that stops serving.
     async fn replace(
         &self,
         listener: &Listener,
@@ -333,7 +335,8 @@ impl Log {
         }
     }
 
-    /// Passes lines on to the agent's log, until the process says that it is ready, or ends.
+    /// Forwards the DNS process's output lines to the agent's log, until the process reports that it is ready. Fails if the process exits
+    /// first.
     async fn read(&mut self) -> Result<(), ProcessError> {
         while let Ok(Some(line)) = self.lines.next_line().await {
             match line.trim().split_once(' ') {

@@ -1,4 +1,4 @@
-//! Operations on the raw bytes of a DNS message, without decoding it or for when it cannot be decoded. Pure.
+//! Operations on the raw bytes of a DNS message, for cases where decoding the message is unnecessary or impossible. They do no I/O.
 
 const HEADER_BYTES: usize = 12;
 /// The bit in the third byte of the DNS header that marks a response.
@@ -11,7 +11,7 @@ const OPT: [u8; 2] = [0, 41];
 /// The smallest value of a label's length byte that marks a compression pointer to the rest of the name.
 const POINTER: u8 = 0xc0;
 
-/// The name, type and class of a message that has one question.
+/// Returns the bytes of a DNS message's question: its name, type and class. Returns `None` unless the message has exactly one question.
 fn question(message: &[u8]) -> Option<&[u8]> {
     let rest = message
         .get(HEADER_BYTES..)
@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_cause_no_panic_and_a_formerr_response_is_never_answered(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
+        fn arbitrary_bytes_cause_no_panic_and_a_formerr_response_never_triggers_another(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
             let bytes = [&QUERY[..keep], &tail].concat();
             let _ = (without_options(&bytes), is_response_to(&bytes, QUERY), has_several_answers(&bytes));
             let _ = limit_ttls(&mut bytes.clone(), 1);

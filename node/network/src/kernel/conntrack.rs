@@ -30,11 +30,11 @@ const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const IPPROTO_UDP: u8 = 17;
-/// Bytes of a netlink header and of the netfilter header behind it.
+/// The combined size in bytes of a netlink header and the netfilter header that follows it.
 const HEADERS: usize = 20;
 /// Where the netfilter header has the address family.
 const FAMILY_OFFSET: usize = 16;
-/// The most entries deleted in one go; the rest waits for the next change.
+/// The maximum number of conntrack entries that are deleted in one pass. The remaining entries are deleted after the next change.
 const MAX_DELETED: usize = 100_000;
 
 /// A UDP flow as connection tracking sees it.
@@ -42,7 +42,7 @@ const MAX_DELETED: usize = 100_000;
 pub(crate) struct Flow {
     /// The address that the client sent to, which is a Service's.
     pub(crate) destination: SocketAddr,
-    /// The source of replies: an endpoint.
+    /// The source address of the flow's replies, which is the Service endpoint that the flow was translated to.
     pub(crate) endpoint: SocketAddr,
 }
 
@@ -86,7 +86,8 @@ pub(crate) fn delete_flows_of(addresses: &BTreeSet<IpAddr>) -> std::io::Result<(
     families.try_for_each(|family| delete(family, pick).map(drop))
 }
 
-/// Deletes the conntrack entries for which `pick` returns the original tuple.
+/// Deletes the conntrack entries of this IP family that `pick` selects. `pick` gets each entry's netlink payload, and returns the entry's
+/// original-direction tuple to delete it, or `None` to keep it.
 fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io::Result<usize> {
     let message = |kind, flags, attributes: &[u8]| {
         let mut message = message(kind, flags, attributes);
@@ -174,7 +175,7 @@ pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     })
 }
 
-/// The attributes in a buffer: type without flags, and value.
+/// Iterates over the netlink attributes in `bytes`. Each item is an attribute's type, with its flag bits cleared, and its value.
 fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(*bytes.first_chunk()?));

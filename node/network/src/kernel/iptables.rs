@@ -82,7 +82,7 @@ pub(crate) async fn save_table(family: IpFamily, table: &str) -> Result<String, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RulePosition {
     First,
-    /// After this number of rules.
+    /// The rule is inserted after this many of the chain's existing rules.
     Behind(usize),
     Last,
 }
@@ -113,7 +113,8 @@ pub(crate) struct RuleWatch {
     tables: TableWatch,
     timer: Interval,
     installed: bool,
-    /// Whether a change was seen and is waiting for the timer. With many Services, a comparison after every change is too expensive.
+    /// Whether a change of the iptables rules was seen, so that the rules are compared at the timer's next tick. With many Services,
+    /// comparing them after every change is too expensive.
     seen: bool,
     due: bool,
 }
@@ -208,7 +209,8 @@ impl<'a> Saved<'a> {
             })
     }
 
-    /// Whether a chain consists of these rules. Their number and targets are compared: iptables rewords the rest.
+    /// Returns whether a chain consists of the `desired` rules. Only the number of rules and their `-j` targets are compared, because
+    /// iptables prints the other parts differently from how they were written.
     pub(crate) fn matches(&self, table: &str, chain: &str, desired: &[String]) -> bool {
         fn target(rule: &str) -> Option<&str> {
             rule.split(' ').skip_while(|word| *word != "-j").nth(1)

@@ -6,7 +6,7 @@ use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 use super::{netlink, nft};
 use crate::error::NetworkError;
 
-/// Kernel modules, each with rules that need it.
+/// The names of nftables kernel modules, each with a sample ruleset that needs the module.
 const RULES: [(&str, &str); 7] = [
     (
         "nf_tables",
@@ -32,7 +32,7 @@ const RULES: [(&str, &str); 7] = [
     ),
 ];
 
-/// The modules that the kernel neither has nor loads by itself.
+/// Returns the required kernel modules that are neither present in the kernel nor loaded automatically on demand.
 pub fn missing_modules() -> std::io::Result<Vec<&'static str>> {
     in_new_namespace(try_all)?.map_err(std::io::Error::other)
 }

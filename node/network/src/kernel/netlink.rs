@@ -1,6 +1,7 @@
-//! Reads devices, addresses and routes from the kernel into plain values, for pure code to compare.
+//! Reads network devices, addresses and routes from the kernel into plain values, which code without I/O can then compare with the desired
+//! state.
 //!
-//! It must not know which of them are wanted.
+//! This module must not depend on that desired state.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -86,7 +87,7 @@ impl Observed {
         self.links.iter().find(|link| link.index == index)
     }
 
-    /// The device of the default route, that of IPv4 first.
+    /// Returns the network device of the default route. The IPv4 default route is preferred over that of IPv6.
     pub(crate) fn uplink(&self) -> Option<&Link> {
         let defaults = self.routes.iter().filter(|r| r.to.prefix_len() == 0);
         self.link(
@@ -200,7 +201,7 @@ fn route(message: &RouteMessage) -> Option<Route> {
     })
 }
 
-/// The route that the kernel would take to an address, as `ip route get`.
+/// Returns the route that the kernel would use for `address`, as `ip route get` does.
 pub(crate) async fn route_to(handle: &Handle, address: IpAddr) -> Option<Route> {
     let query = RouteMessageBuilder::<IpAddr>::new();
     let length = IpNet::from(address).prefix_len();

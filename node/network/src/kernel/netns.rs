@@ -14,10 +14,12 @@ use crate::error::NetworkError;
 
 /// The directory in which `ip netns` and container runtimes keep named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
-/// The temporary mount point, beside the namespace directory, to which its mount is moved while the mounts that it hides are removed.
+/// The name of a temporary mount point beside `/run/netns`. The mount on `/run/netns` is moved there while the mounts that it hides are
+/// removed.
 const ASIDE: &str = ".xebec-netns";
 
-/// Prepares the machine's directory of network namespaces, and frees the names that an earlier `ip netns add` has hidden.
+/// Prepares `/run/netns`, the machine's directory of named network namespaces. It also unmounts the namespace mounts that an earlier `ip
+/// netns add` has hidden by mounting the directory over itself, so that their files can be removed.
 pub fn prepare() -> Result<(), NetworkError> {
     prepare_at(Path::new(DIRECTORY))
 }
@@ -108,8 +110,8 @@ fn top<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     seen.filter(|m| m.point == path)
 }
 
-/// Returns the mounted namespace files in `directory` that the directory's own mount hides. Under a shared parent mount it returns none,
-/// since they are mounted and unmounted with the visible ones.
+/// Returns the mounted network namespace files in `directory` that are hidden by a mount on the directory itself. Returns none if the
+/// parent mount is shared, because the hidden mounts are then mounted and unmounted together with the visible ones.
 fn hidden(mounts: &[Mount], directory: &Path) -> Vec<PathBuf> {
     let Some(top) = top(mounts, directory) else {
         return Vec::new();

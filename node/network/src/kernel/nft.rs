@@ -80,7 +80,7 @@ pub(crate) async fn apply(table: &'static str, ruleset: &str) -> Result<(), Netw
     written.map_err(|error| refused(error.to_string()))
 }
 
-/// Whether `nft` is installed, in this version or a later one.
+/// Returns whether `nft` is installed, and has at least this version.
 pub(crate) async fn is_at_least(version: [u32; 3]) -> bool {
     let Some(program) = find_program("nft") else {
         return false;

@@ -15,11 +15,14 @@ use crate::error::NetworkError;
 
 /// The size of the socket's receive buffer. Writing the rules of thousands of Services produces this many bytes of notifications.
 const BUFFER_BYTES: usize = 16 << 20;
-/// The longest time between two comparisons, for what the kernel changes without a notification.
+/// The maximum interval between two comparisons of the kernel's state with the desired state. The periodic comparison finds changes for
+/// which the kernel sends no notification.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// The delay between the first change and the comparison, since changes come in bursts.
+/// How long to wait after a notification of a network change before the kernel's state is compared with the desired state. The delay
+/// batches changes, which come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// The debounce delay for the changes that every pod's start and end cause. A comparison lists all devices, so it costs more with each pod.
+/// The debounce delay for the network changes that every pod start and stop causes. Each resync that follows lists all network devices, so
+/// it gets more expensive with every pod.
 const POD_DEBOUNCE: Duration = Duration::from_secs(3);
 /// The attribute of a netconf message with the device's index, which is negative for `all` and `default`.
 const NETCONFA_IFINDEX: u16 = 1;
@@ -62,7 +65,8 @@ impl Notifications {
 /// Signals when the kernel's devices, addresses or routes should be compared with the desired state again.
 pub(crate) struct LinkWatch {
     notifications: Notifications,
-    /// The devices whose neighbour and FDB changes also trigger a comparison. The entries of other devices change all the time.
+    /// The indexes of the devices whose neighbour and FDB changes also trigger a comparison with the desired state. Such changes on other
+    /// devices are ignored, because they happen all the time.
     pub(crate) neighbours_of: Vec<u32>,
     due: Instant,
 }
@@ -85,7 +89,7 @@ impl LinkWatch {
         })
     }
 
-    /// Waits for a change, or for the slow timer. Cancel safe.
+    /// Waits until the kernel reports a relevant network change, or until the periodic resync is due. It is cancel safe.
     pub(crate) async fn changed(&mut self) {
         loop {
             tokio::select! {
@@ -100,7 +104,8 @@ impl LinkWatch {
         self.due = Instant::now() + RESYNC_PERIOD;
     }
 
-    /// Returns how long to wait before the comparison that a datagram calls for, or `None` if it calls for none.
+    /// Returns how long to wait after the received netlink notifications before comparing the kernel's state with the desired state.
+    /// Returns `None` if the notifications require no comparison.
     fn wait_after(&self, received: Received) -> Option<Duration> {
         let Some(bytes) = received else {
             return Some(DEBOUNCE);
@@ -161,7 +166,7 @@ mod tests {
     use crate::testbed::{self, Namespace};
 
     #[test]
-    fn only_link_changes_of_pods_get_the_longer_debounce() {
+    fn only_changes_of_pod_network_interfaces_get_the_longer_debounce_delay() {
         if let Some(reason) = testbed::missing(&["ip"]) {
             return testbed_core::skip::because(&reason);
         }

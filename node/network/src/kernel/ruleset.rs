@@ -1,24 +1,28 @@
-//! A ruleset as data, and the `nft` transactions that change one ruleset into another.
+//! An nftables ruleset as a data structure, and the `nft` transactions that change one ruleset into another.
 //!
-//! A transaction is atomic for rules, but a packet that is passing through them while it takes effect may still look into a map that
-//! belonged to a replaced rule, and find it empty. So a chain never changes, and its name is derived from its content: a new chain is added
-//! beside it, then the elements that lead there are switched, then the old chain is removed. This module must not know what the rules mean.
+//! A transaction is atomic for rules. But a packet that is passing through the rules while the transaction takes effect may still look into
+//! a map that belonged to a replaced rule, and find it empty. So a chain is never modified, and its name is derived from its content. To
+//! replace a chain, a new chain is added beside it, the map elements that jump to the old chain are switched to the new one, and then the
+//! old chain is removed.
+//!
+//! This module must not depend on what the rules mean.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use sha2::{Digest, Sha256};
 
-/// How many digits of the hash of its rules a chain's name carries.
+/// The number of hash digits in a chain's name. The hash is computed from the chain's rules.
 const HASH_DIGITS: usize = 10;
 
 /// The cost of a rule or a chain in the per-namespace limits, where an element of a set costs 1. That is about the ratio of the memory that
 /// `nft` needs for them.
 pub(crate) const RULE_COST: usize = 8;
-/// The cost of a named set in the per-namespace limits. The time that the kernel takes to load sets grows with the square of their number.
+/// How much one named nftables set counts towards a namespace's limit on the size of its rules. Sets are expensive, because the time that
+/// the kernel takes to load them grows with the square of their number.
 pub(crate) const SET_COST: usize = 64;
 
-/// A set or map. Its specification never changes under one name.
+/// An nftables set or map. A set with a given name always has the same `specification`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Set {
     /// The nftables object type: `set`, `map`, or `counter`, which has no elements.
@@ -122,8 +126,8 @@ pub(crate) fn full(table: &str, new: &Ruleset) -> String {
     out
 }
 
-/// Returns two transactions that replace the whole table but keep the elements of dynamic sets. `present` has the names of what the table
-/// holds.
+/// Returns two nftables transactions that replace the whole table but keep the elements of dynamic sets. `present` names the chains and
+/// sets that the table currently holds.
 ///
 /// Stale objects are deleted in the second transaction, because some kernels count the references of flushed rules until their transaction
 /// has ended.
@@ -148,14 +152,15 @@ pub(crate) fn full_keeping_dynamic_sets(
     [out, remove(table, present, new)]
 }
 
-/// The transactions that lead from `old` to `new`, in order; none when they are equal.
+/// Returns the nftables transactions that change `table` from `old` to `new`, in the order in which they must run. The list is empty if the
+/// rulesets are equal.
 pub(crate) fn difference(table: &str, old: &Ruleset, new: &Ruleset) -> Vec<String> {
     let steps = steps(table, old, new).into_iter();
     steps.filter(|step| !step.is_empty()).collect()
 }
 
-/// Returns the add, switch and remove transactions from `old` to `new`, including empty ones, so that several tables can take each step
-/// together.
+/// Returns the three nftables transactions that change `table` from `old` to `new`: one adds the new sets and chains, one switches over to
+/// them, and one removes the unused ones. Empty transactions are included, so that several tables can take each step together.
 pub(crate) fn steps(table: &str, old: &Ruleset, new: &Ruleset) -> [String; 3] {
     [add, switch, remove].map(|step| step(table, old, new))
 }

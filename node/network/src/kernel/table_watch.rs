@@ -21,7 +21,7 @@ const FIRST_ATTRIBUTE: u16 = 1;
 pub(crate) struct TableWatch {
     notifications: Notifications,
     tables: &'static [&'static str],
-    /// The generation id up to which transactions are counted.
+    /// The nftables generation id up to which transactions have been counted.
     generation: Option<u32>,
     /// Whether the transaction that is being read changes one of the tables.
     touching: bool,
@@ -56,7 +56,8 @@ impl TableWatch {
         std::mem::take(&mut self.count)
     }
 
-    /// Takes the caller's own transactions off the count, so that [`Self::changed`] waits for those of others.
+    /// Subtracts the caller's `own` transactions from the count of transactions that changed the tables, so that [`Self::changed`] reports
+    /// only changes by other programs.
     pub(crate) fn discount(&mut self, own: u32) {
         self.count = self.take().saturating_sub(own);
     }

@@ -1,7 +1,7 @@
-//! The check `api-from-pods`: connects to the Service `kubernetes` as a pod does, from a network namespace on the bridge.
+//! The health check `api-from-pods`. It connects to the Service `kubernetes` as a pod does, from a network namespace on the bridge.
 //!
-//! Rules can be read wrongly, and a firewall drops packets without a trace; a real connection shows both. The check fails only while
-//! the node itself can connect, since other checks name a master that is down or a proxy without rules.
+//! Inspecting firewall rules can give a wrong result, and a firewall drops packets silently, so the check makes a real connection. It fails
+//! only while the node itself can connect, because other checks already report a master that is down or a proxy without rules.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +23,8 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Observed, connect, step};
 
-/// The name of the host's end of the probe's link. It is removed with the namespace, and so when the agent's process ends.
+/// The name of the host's end of the link to the probe's network namespace. The link is removed with that namespace, which happens when the
+/// agent's process ends.
 pub(super) const DEVICE: &str = "xebec-probe";
 const INNER_DEVICE: &str = "eth0";
 const HTTPS_PORT: u16 = 443;
@@ -33,7 +34,8 @@ const RETRY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of failed probes after which the check fails. A single probe may go to a master that has just died.
 const FAILURE_THRESHOLD: u32 = 5;
-/// The number of connections in each probe after a failure. A firewall may block only one of several masters: the node's own.
+/// The number of connections that a probe of the API opens after a failed probe. Several are needed because a firewall may block only one
+/// of several masters, the one on this node's machine.
 const CONNECTIONS_AFTER_FAILURE: u32 = 12;
 
 /// Probes the API from the pod network forever. `on_failure` gets the cause and the fix when the check begins to fail.
@@ -155,7 +157,7 @@ struct Sandbox {
     namespace: File,
     host: Handle,
     inner: Handle,
-    /// The index of [`INNER_DEVICE`].
+    /// The interface index of the network device [`INNER_DEVICE`].
     device: u32,
 }
 

@@ -1,6 +1,6 @@
-//! The pod bridge and the routes to Services, set over netlink.
+//! Configures the pod bridge and the routes to Services through netlink.
 //!
-//! [`repairs`] compares the plan with what is there, and is pure. [`reconcile`] acts.
+//! [`repairs`] compares the plan with the kernel's current state, and does no I/O. [`reconcile`] makes the changes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use crate::kernel::netlink::{Address, Link, Observed, step};
 
 /// Ethernet's usual MTU in bytes, for a host without a link to other nodes.
 const DEFAULT_MTU: u32 = 1500;
-/// Below this MTU the kernel takes IPv6 off a device.
+/// The minimum MTU for IPv6. The kernel disables IPv6 on a device with a smaller MTU.
 const MIN_IPV6_MTU: u32 = 1280;
 /// The metric of the route that the kernel creates for an IPv6 address.
 const IPV6_SUBNET_METRIC: u32 = 256;
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_differences_are_repaired_and_devices_of_other_programs_are_left_alone() {
+    fn bridge_repair_changes_only_what_differs_and_ignores_devices_of_other_programs() {
         let plan = crate::testbed::network("/agent".as_ref(), &["10.42.3.0/24"]);
         let plan = Plan::new(&plan).expect("valid");
         let link = |index, name: &str, bridge: Option<u32>| Link {

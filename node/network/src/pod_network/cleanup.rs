@@ -1,4 +1,4 @@
-//! Takes the pod network off a machine: rules, routes, devices and the DNS addresses.
+//! Removes the pod network from a machine: its rules, routes and devices, and the cluster DNS addresses.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,8 +18,8 @@ pub(crate) async fn remove(agent_dir: &Path, cluster_dns: &[IpAddr]) -> Result<(
     dns_addresses::reconcile(&handle, cluster_dns, false).await
 }
 
-/// Removes the pod network that a node still has after it was turned off. This happens only once, since afterwards the sysctls belong to
-/// another provider.
+/// Removes the built-in pod network from a node on which it is turned off but still set up. It does so only once, since afterwards the
+/// sysctls belong to another network provider.
 pub(super) async fn remove_if_left(agent_dir: &Path) -> Result<(), NetworkError> {
     let path = cni::path(agent_dir);
     if !path.exists() {

@@ -17,13 +17,14 @@ use crate::family::IpFamily;
 
 /// The name of the CNI configuration file. It sorts first, in case the directory has other files.
 const FILE_NAME: &str = "10-xebec.conflist";
-/// The network's name: host-local keeps its leases under it.
+/// The name of the CNI network. The IPAM plugin `host-local` stores its address leases under this name.
 const NETWORK_NAME: &str = "xebec";
 /// The data directory of the host-local IPAM plugin, inside the agent's directory.
 const IPAM_DIR: &str = "cni";
-/// The number of pods that can start before host-local allocates the [`spare_address`].
+/// The minimum number of pods that can start before the host-local IPAM plugin allocates the free address that [`spare_address`] returns.
 const SPARE_MARGIN: usize = 8;
-/// The number of host bits of a large range within which a spare address is searched for.
+/// The maximum number of host bits of a pod CIDR that [`spare_address`] considers when it searches for a free address. In a larger range,
+/// only the first addresses are searched.
 const SPARE_SEARCH_BITS: u8 = 10;
 
 /// Renders the CNI configuration without chained plugins. The node's own rules, and not CNI, handle host ports and masquerading.
@@ -62,8 +63,9 @@ pub(super) fn path(agent_dir: &Path) -> PathBuf {
     cni_conf_dir(agent_dir).join(FILE_NAME)
 }
 
-/// Returns the plugins that follow `bridge`, given the `old` configuration. Those that others have chained stay, as the installers of Istio
-/// and Linkerd expect. The plugin that applies pods' bandwidth annotations is chained only while it is installed, or no pod could start.
+/// Returns the CNI plugins to chain after `bridge`, given the `old` CNI configuration. Plugins that other programs have added are kept, as
+/// the installers of Istio and Linkerd expect. The plugin that applies pods' bandwidth annotations is chained only while it is installed,
+/// because otherwise no pod could start.
 fn chained(old: &Value, has_bandwidth_plugin: bool) -> Vec<Value> {
     let bandwidth = json!({"type": "bandwidth", "capabilities": {"bandwidth": true}});
     let found = old["plugins"].as_array().into_iter().flatten();
@@ -103,7 +105,8 @@ pub(super) fn write(plan: &Plan, config: &NetworkConfig, mtu: u32) -> Result<(),
     })
 }
 
-/// The names of the devices that the runtime has recorded for sandboxes of this network, the host's ends among them.
+/// Returns the names of the network devices in the CNI results that the runtime has cached in `results` for sandboxes of this network. They
+/// include the host ends of the pods' veth pairs.
 pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
     let prefix = format!("{NETWORK_NAME}-");
     let files = std::fs::read_dir(results).into_iter().flatten().flatten();
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spare_address_is_free_and_far_from_the_next_pod() {
+    fn the_spare_pod_ip_is_unleased_and_far_from_the_address_that_the_next_pod_gets() {
         let directory = tempfile::tempdir().unwrap();
         let leases = directory.path().join("cni/xebec");
         std::fs::create_dir_all(&leases).unwrap();

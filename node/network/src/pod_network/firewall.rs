@@ -26,7 +26,7 @@ const JUMPS: [[&str; 3]; 2] = [
     ],
 ];
 
-/// Our chains of the table `filter`.
+/// Returns the name and the rules of each chain that Xebec adds to the iptables table `filter`.
 fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
     let pods = subnet.cluster_cidr;
     let forward = vec![
@@ -55,8 +55,8 @@ fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
     [("XEBEC-FORWARD", forward), ("XEBEC-INPUT", input)]
 }
 
-/// Adds iptables rules that accept pod traffic. Does nothing if iptables is not installed, since no other program's rules exist then. A
-/// failure is an error only if the host drops packets.
+/// Adds iptables rules that accept pod traffic. Does nothing if iptables is not installed, since no other program can have added iptables
+/// rules then. A failure to add the rules is an error only if the host has `DROP` or `REJECT` rules, and is otherwise logged.
 pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     if !iptables::is_installed(subnet.family) {
         return Ok(());
@@ -116,8 +116,8 @@ async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Creates the empty chain by which the images of kube-proxy and of CNI providers tell which kind of iptables the host uses. As the
-/// kubelet's, it stays until a reboot.
+/// Creates the empty chain `KUBE-IPTABLES-HINT`, from which kube-proxy and CNI providers detect which iptables backend the host uses. Like
+/// the chain that the kubelet creates, it stays until a reboot.
 pub(crate) async fn add_iptables_hint(families: &[IpFamily]) {
     for family in families
         .iter()

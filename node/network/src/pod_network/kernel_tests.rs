@@ -1,4 +1,4 @@
-//! The pod network in IPv6, with real packets.
+//! Tests of the pod network over IPv6, with real packets.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;

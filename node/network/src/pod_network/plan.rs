@@ -1,4 +1,4 @@
-//! The addresses of this node's pod network, in each family that the node has a podCIDR of. Pure.
+//! Computes the addresses of this node's pod network, for each IP family in which the node has a podCIDR. It does no I/O.
 
 use std::net::IpAddr;
 

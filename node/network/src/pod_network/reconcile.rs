@@ -1,7 +1,8 @@
-//! Reconciles this node's pod network: compares when the kernel reports a change, and polls the state that has no notifications.
+//! Reconciles this node's pod network. It compares the actual state with the desired state whenever the kernel reports a change, and polls
+//! the state for which there are no notifications.
 //!
-//! This module decides when to reconcile; `bridge`, `rules`, `firewall`, `sysctls` and `cni` define the desired state. It must not know
-//! other nodes or Services.
+//! This module decides when to reconcile; `bridge`, `rules`, `firewall`, `sysctls` and `cni` define the desired state. It must not depend
+//! on other nodes or on Services.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::kernel::notifications::LinkWatch;
 use crate::kernel::table_watch::TableWatch;
 use crate::report::{POLL_PERIOD, report};
 
-/// The minimum interval between two reconciliations, in case another program undoes each.
+/// The minimum interval between two reconciliations. It prevents a busy loop if another program keeps undoing their changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reconciles the pod network forever. Fails only if netlink cannot be opened or the configuration is unusable.
@@ -87,7 +88,7 @@ struct Reconciler<'a> {
     rules_due: bool,
     firewall_due: bool,
     firewalld_due: bool,
-    /// The pods' MTU as of the last comparison.
+    /// The MTU for pods as of the last reconciliation.
     mtu: Option<u32>,
 }
 

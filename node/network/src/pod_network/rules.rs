@@ -1,9 +1,9 @@
-//! The node's own rules: pod traffic on the bridge is routed, what leaves the cluster is masqueraded, the loopback
-//! network stays inside.
+//! The node's nftables rules for the pod network. They route pod traffic on the bridge, masquerade traffic that leaves the cluster, and
+//! keep the loopback network private to the node.
 //!
-//! A frame from one pod to another on the same bridge would pass by connection tracking, and the response to a translated
-//! connection would arrive untranslated. Instead of relying on the `br_netfilter` module such frames are addressed to the
-//! bridge itself, which routes them. It must not know Services.
+//! A frame from one pod to another on the same bridge would bypass connection tracking, and the response to a translated connection would
+//! arrive untranslated. Instead of relying on the `br_netfilter` module, the rules address such frames to the bridge itself, which routes
+//! them. This module must not know Services.
 
 use super::plan::{Plan, Subnet};
 use super::{BRIDGE, sysctls};
@@ -14,7 +14,8 @@ use crate::kernel::nft;
 
 pub(super) const TABLE: &str = "xebec-pods";
 
-/// The rule that accepts neighbour discovery between pods without routing it, since it must keep its hop limit.
+/// The nftables rule that accepts IPv6 neighbour discovery packets between pods, so that they are not routed. Routing would lower their hop
+/// limit, which must stay unchanged.
 const KEEP_NDP: &str = "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n";
 
 fn deletion() -> String {
@@ -91,8 +92,9 @@ fn table(subnet: &Subnet) -> String {
     )
 }
 
-/// Renders the chain that gives the queries of the node's DNS to pods of other nodes their own source address. It runs before the service
-/// proxy would masquerade them. It clears the proxy's mark, which would otherwise apply to the tunnel's packet.
+/// Renders the nftables chain that gives a dedicated source address to the queries that this node's DNS sends to pods on other nodes. The
+/// chain runs before the service proxy would masquerade the queries. It clears the proxy's masquerade mark, which would otherwise apply to
+/// the tunnel's outer packet.
 fn dns_chain(subnet: &Subnet) -> Option<String> {
     let source = subnet.cluster_dns.and(dns_source(subnet.pod_cidr))?;
     let (ip, pods, cluster) = (subnet.family.nft(), subnet.pod_cidr, subnet.cluster_cidr);

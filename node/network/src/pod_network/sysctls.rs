@@ -19,8 +19,8 @@ const IPV6_FORWARDING: &str = "net/ipv6/conf/all/forwarding";
 /// The prefix of the names of the agent's own network devices.
 const OWN_DEVICE: &str = "xebec";
 
-/// Sets the sysctls that routing between pods, Services and external hosts needs. `has_rules` says whether the node's own rules are in
-/// place.
+/// Sets the sysctls that are needed to route between pods, Services and external hosts. `has_rules` says whether the node's packet filter
+/// rules are installed. Routing of loopback addresses, which NodePorts on 127.0.0.1 need, is enabled only then.
 pub(super) fn configure_kernel(family: IpFamily, has_rules: bool) -> Result<(), NetworkError> {
     allow_routing(family)?;
     if family == IpFamily::V6 {
@@ -47,7 +47,8 @@ pub(super) fn has_ipv6() -> bool {
     Path::new(IPV6_DEVICES).exists()
 }
 
-/// Enables IP forwarding and nothing else. Where a runtime sets up the pod network itself, none of our rules protects the loopback network.
+/// Enables IP forwarding, and none of the other sysctls of the pod network. It is for a runtime that sets up the pod network itself.
+/// Routing of the loopback network must stay off then, because none of Xebec's rules protects that network.
 pub(super) fn allow_routing(family: IpFamily) -> Result<(), NetworkError> {
     if family == IpFamily::V4 {
         return set("net/ipv4/ip_forward", "1");
@@ -89,7 +90,7 @@ fn set_on_device(family: &str, device: &str, name: &str, value: &str) -> Result<
     }
 }
 
-/// Restores the kernel's own protection, which keeps traffic of the loopback network inside the host.
+/// Turns `route_localnet` off, which restores the kernel's default protection that keeps traffic of the loopback network inside the host.
 pub(super) fn close_loopback() -> Result<(), NetworkError> {
     set(ROUTE_LOOPBACK, "0")
 }

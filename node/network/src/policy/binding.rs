@@ -1,7 +1,7 @@
-//! Builds the rules that bind each port of the bridge to its pod's addresses. Pure.
+//! Builds the rules that restrict each port of the bridge to its pod's addresses. It does no I/O.
 //!
 //! Policies match addresses and are evaluated in the routing layer. A pod must therefore send only from its own addresses, and a frame that
-//! is bridged directly between ports must not carry data to or from an isolated pod. Devices that belong to no sandbox are left alone.
+//! is bridged directly between ports must not carry data to or from an isolated pod. Devices that belong to no sandbox are not restricted.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -90,7 +90,7 @@ fn ipv6_rules(ip: Ipv6Addr, link_local: Ipv6Addr) -> Vec<String> {
     rules
 }
 
-/// The address that the kernel makes of a MAC address (modified EUI-64).
+/// Returns the IPv6 link-local address that the kernel derives from a MAC address (modified EUI-64).
 fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
     let interface = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
     Ipv6Addr::from_bits((0xfe80 << 112) | u128::from(interface))

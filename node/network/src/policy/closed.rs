@@ -16,13 +16,15 @@ const RETRY_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub(super) struct ClosedPods {
-    /// The cut-off pods for which an Event was recorded, keyed by uid.
+    /// The pods, keyed by uid, for which an Event has reported that their traffic is blocked because their namespace's policies are too
+    /// large.
     reported: BTreeMap<String, Key>,
     pub(super) retry_at: Option<Instant>,
 }
 
 impl ClosedPods {
-    /// Returns the namespaces that are due to be evaluated again. Pods that remain cut off get another Event.
+    /// Returns the namespaces whose policies must be evaluated again because their pods had all traffic denied, or none if the retry is not
+    /// due yet. Pods whose traffic is still denied afterwards get another Event.
     pub(super) fn take_due(&mut self) -> BTreeSet<String> {
         if self.retry_at.is_none_or(|at| Instant::now() < at) {
             return BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The node's copy of policies, pods and namespaces, and what has changed in it. Pure.
+//! The node's copy of the cluster's NetworkPolicies, pods and namespaces, with a record of which of them have changed. It does no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -34,7 +34,7 @@ impl From<Saved> for Vec<Update> {
 /// The addresses and namespaces whose policy rules may be outdated.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// The addresses whose pod has changed, or the labels of that pod or of its namespace.
+    /// The IP addresses for which something has changed: the pod that has the address, that pod's labels, or the labels of its namespace.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The namespaces whose policies have changed.
     pub(super) namespaces: BTreeSet<String>,

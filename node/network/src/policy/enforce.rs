@@ -174,8 +174,8 @@ impl Enforcer {
         Some(plan.update(cluster, local, sandboxes, &self.config))
     }
 
-    /// Lets the pods up to `generation` start if the policies are known. While new pods wait for a broken stream, returns the time at which
-    /// to try again.
+    /// Lets the pods up to `generation` start, if the NetworkPolicies are known. If the watch of the policies is broken and new pods must
+    /// still wait for it to reconnect, it returns the time at which to try again instead.
     fn admit(&self, generation: u64, outage: &Outage, check: &Check) -> Option<Instant> {
         let listed = (self.cluster.lock().as_ref()).map(|known| known.state.policies.len());
         match (listed, outage) {
@@ -200,7 +200,7 @@ impl Enforcer {
 struct Kernel {
     plan: Option<Plan>,
     closed: ClosedPods,
-    /// The addresses whose tracked connections must end once the plan is applied.
+    /// The addresses that pods have released. Their conntrack entries are deleted once the new policy rules are applied.
     vacated: BTreeSet<IpAddr>,
     /// Whether the kernel's tables match the plan exactly; without a plan, whether they are absent.
     is_exact: bool,
@@ -208,10 +208,12 @@ struct Kernel {
     is_inherited: bool,
     /// The watch for changes to the policy tables. It exists only while there are tables.
     watch: Option<TableWatch>,
-    /// The number of the enforcer's own transactions since the table watch was last read.
+    /// The number of nftables transactions that the enforcer itself has made since it last checked the tables for changes by other
+    /// programs.
     transactions: u32,
     next_restore: Instant,
-    /// The recorded sandboxes, with the generation of the agent's pods at which they were read.
+    /// The cached list of the node's pod sandboxes, with the value that the generation counter of the agent's pods had when the list was
+    /// read.
     sandboxes: Option<(u64, Vec<Sandbox>)>,
 }
 
@@ -277,7 +279,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// Subtracts our own transactions from the table watch's count. If other programs made transactions too, the next round starts at once.
+    /// Subtracts the nftables transactions that this enforcer has made from the number that the table watch has seen. If other programs
+    /// made transactions too, the next reconciliation starts at once.
     fn notice_own_changes(&mut self) {
         let own = std::mem::take(&mut self.transactions);
         if let Some(watch) = &mut self.watch {

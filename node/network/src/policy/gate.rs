@@ -1,5 +1,5 @@
-//! The gate at which the agent registers its pods and waits until their policy rules are in the kernel. It also reads the counters of
-//! denied packets.
+//! Lets the agent register its pods with the NetworkPolicy enforcer, and wait until their policy rules are in the kernel. It also reads the
+//! counters of denied packets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::FILTER_TABLE;
 use super::rules::Counters;
 use crate::kernel::nft;
 
-/// How long a container waits for its pod's policy rules before its status reports the reason.
+/// How long a container's start waits for its pod's NetworkPolicy rules before the container's status reports why it is waiting.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A pod's rules did not reach the kernel in time.
+/// The error for a pod whose NetworkPolicy rules were not installed in the kernel in time.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "NetworkPolicies are not enforced for this pod yet; the agent's health check network-policy says why"
 )]
 pub struct NotEnforced;
 
-/// How many packets were dropped for pods that a policy isolates.
+/// The number of packets that were dropped in one direction for the pods that one NetworkPolicy isolates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
     /// The policy's namespace and name.
@@ -44,7 +44,7 @@ pub(super) struct OwnPods {
 
 #[derive(Debug)]
 struct OwnPod {
-    /// The generation at which this pod last changed.
+    /// The value that the change counter `OwnPods::generation` had when this pod last changed.
     generation: u64,
     sandbox: String,
     pod: Arc<Pod>,
@@ -58,13 +58,14 @@ impl OwnPods {
     }
 }
 
-/// The link between the agent's pod workers and the enforcement of NetworkPolicies.
+/// The point at which the agent's pod workers register their pods and wait until the NetworkPolicy rules for those pods are in the kernel.
 #[derive(Debug, Default)]
 pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
-    /// The generation of the agent's pods (`own`) for which the kernel enforces the policy rules.
+    /// The generation of `own`, the set of this agent's pods, for which the policy rules have been applied to the kernel.
     pub(super) enforced: watch::Sender<u64>,
-    /// The generation of `own` that the kernel enforces under the last known policies, which also advances while no master has responded.
+    /// The generation of the agent's pods (`own`) for which the kernel enforces the last known NetworkPolicies. Unlike `enforced`, it also
+    /// advances while no master has responded.
     pub(super) enforced_as_known: watch::Sender<u64>,
     is_offline: watch::Sender<bool>,
     /// Notified when a container has to start while the node is offline.
@@ -110,12 +111,14 @@ impl PolicyGate {
         self.wait_for(uid, &self.enforced).await
     }
 
-    /// While the node is offline, pods start under the policies of the checkpoint. Without a checkpoint they still wait.
+    /// Records whether the node is offline. While it is, pods start under the NetworkPolicies from the node's checkpoint. If there is no
+    /// checkpoint, pods still wait for the policies.
     pub fn set_offline(&self, is_offline: bool) {
         self.is_offline.send_replace(is_offline);
     }
 
-    /// As [`Self::wait`], for a pod that must start without a master too.
+    /// Waits like [`Self::wait`], but also returns once the last known policies are enforced. It is for a pod that must start even if no
+    /// master is reachable.
     pub async fn wait_for_last_known(&self, uid: &str) -> Result<(), NotEnforced> {
         tokio::select! {
             enforced = self.wait(uid) => enforced,

@@ -20,7 +20,7 @@ pub(super) fn identifier(text: &str) -> String {
     text.chars().filter(is_plain).take(NAME_LENGTH).collect()
 }
 
-/// Returns a hash of `text` for use in a name. It is long enough that nobody can find two selectors with the same name.
+/// Returns a hash of `text` for use in an nftables name. It is long enough that nobody can construct two selectors whose names collide.
 pub(super) fn hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..12])
 }

@@ -1,4 +1,4 @@
-//! Maps addresses to the pods that have them. Pure.
+//! Maps IP addresses to the pods that have them. It does no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -14,7 +14,8 @@ use super::sandboxes::Sandbox;
 pub(super) struct LocalPod {
     pub(super) uid: String,
     pub(super) namespace: String,
-    /// The pod as the masters sent it, or as the agent has it until then. `None` if only the runtime knows the pod.
+    /// The Pod object as the masters sent it or, until they have sent it, the agent's own copy. `None` if only the container runtime knows
+    /// the pod.
     pub(super) pod: Option<Pod>,
 }
 

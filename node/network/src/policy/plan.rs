@@ -1,6 +1,7 @@
-//! The desired content of the kernel's policy tables, updated in place. Pure.
+//! Computes the desired content of the nftables tables for NetworkPolicies, and updates it incrementally. It does no I/O.
 //!
-//! A changed policy or local pod rebuilds the rules of its namespace; a changed pod of another node only changes elements of sets.
+//! A change of a policy or of a local pod rebuilds the rules of its namespace. A change of a pod on another node only changes the elements
+//! of address sets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use super::sets::Sets;
 use super::{BRIDGE_TABLE, FILTER_TABLE, PolicyConfig, binding};
 use crate::kernel::ruleset::{Edit, Ruleset, full};
 
-/// The number of sets per namespace that may each hold all pods of the cluster without counting towards [`MAX_COST`].
+/// The number of nftables sets per namespace that do not count towards [`MAX_COST`], even if each holds all pods of the cluster.
 const FREE_SETS: usize = 4;
 
 /// The desired content of both policy tables, `inet` and `bridge`.
@@ -25,7 +26,7 @@ pub(super) struct Plan {
     local: LocalPods,
     /// The UID of the pod that has each address.
     uids: HashMap<IpAddr, String>,
-    /// The sandboxes from which `bridge` was built; `None` at first.
+    /// The pod sandboxes from which the ruleset in `bridge` was built, or `None` if it has not been built yet.
     sandboxes: Option<Vec<Sandbox>>,
     bridge: Ruleset,
 }
@@ -37,13 +38,14 @@ pub(super) struct Difference {
     pub(super) bridge: Edit,
     /// The new counters, or `None` if they are unchanged.
     pub(super) counters: Option<Counters>,
-    /// The addresses that their pods have released. They are only collected if some pod is or was isolated.
+    /// The addresses that no longer belong to the pod that had them before this update. The set is left empty unless a policy isolates some
+    /// pod on this node, before or after the update.
     pub(super) vacated: BTreeSet<IpAddr>,
 }
 
 impl Plan {
-    /// Applies the cluster's pending changes to the plan and returns the difference. `local` and `sandboxes` are complete lists, not
-    /// changes.
+    /// Applies the pending changes in `cluster` to the plan, and returns how the nftables rules differ as a result. `local` and `sandboxes`
+    /// are the complete current lists of this node's pods and sandboxes, not changes.
     pub(super) fn update(
         &mut self,
         cluster: &mut Cluster,
@@ -98,7 +100,7 @@ impl Plan {
         difference
     }
 
-    /// The tables `inet` and `bridge`, whole.
+    /// Returns the complete rulesets of the two nftables tables: that of the family `inet`, and that of the family `bridge`.
     pub(super) fn tables(&self, config: &PolicyConfig) -> (Ruleset, &Ruleset) {
         let mut filter = base(config);
         for rules in self.namespaces.values() {
@@ -172,7 +174,8 @@ impl Plan {
         Edit { before, after }
     }
 
-    /// Updates the pod uid that is recorded for each of `addresses`, and returns the addresses that their pods have released.
+    /// Updates the recorded pod uid of each of `addresses` from `owners`. Returns the addresses that no longer belong to the pod that was
+    /// recorded for them.
     fn follow_uids(
         &mut self,
         addresses: &BTreeSet<IpAddr>,

@@ -15,7 +15,8 @@ use crate::config::Config;
 use crate::error::NetworkError;
 use crate::kernel::nft;
 
-/// Loads sample NetworkPolicy rules to check that the machine supports them. This changes the caller's network namespace.
+/// Loads sample NetworkPolicy rules to check that the machine supports them. The rules are loaded into the nftables of the network
+/// namespace in which the caller runs.
 pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
     let peers = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]);
     let ports = json!([{"port": "web"}, {"port": 80, "endPort": 90}, {"protocol": "UDP"}]);

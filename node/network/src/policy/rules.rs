@@ -1,8 +1,8 @@
-//! Translates NetworkPolicies into an nftables ruleset. Pure.
+//! Translates NetworkPolicies into an nftables ruleset. It does no I/O.
 //!
 //! Only a connection's first packet is evaluated. A map leads from the address of an isolated pod to a chain that tries the policies of
-//! that pod and then drops, so other policies cost a packet nothing. Each direction has a base chain of its own, since both must accept.
-//! Packets that the node itself sends pass no rule.
+//! that pod and then drops the packet, so the policies of other pods add no cost. Ingress and egress each have their own base chain, since
+//! both must accept the packet. Packets that the node itself sends are not checked by any rule.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -20,12 +20,12 @@ use crate::pod_network::BRIDGE;
 
 const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-/// The rule that accepts neighbor discovery. The forward hook needs it too, since `br_netfilter` shows such packets there. Routed packets
-/// have a lower hop limit and do not match.
+/// The nftables rule that accepts IPv6 neighbor discovery. The forward hook needs it too, since `br_netfilter` passes such bridged packets
+/// through that hook. Routed packets have a lower hop limit and do not match.
 const NEIGHBOR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
 
-/// The most that the rules of one namespace may cost on a node; see [`RULE_COST`].
+/// The maximum total cost of one namespace's NetworkPolicy rules on a node. See [`RULE_COST`] for how the cost is counted.
 pub(super) const MAX_COST: usize = 150_000;
 
 /// The policy and direction of each counter, keyed by the counter's name.
@@ -64,7 +64,8 @@ pub(super) fn base(config: &PolicyConfig) -> Ruleset {
     base
 }
 
-/// The rules for one namespace's pods on this node. Namespaces share the base and the sets of addresses, and nothing else.
+/// The nftables rules for one namespace's pods on this node. The rules of different namespaces share only the base ruleset and the address
+/// sets.
 #[derive(Debug, Default)]
 pub(super) struct NamespaceRules {
     /// The namespace's rules, including the base ruleset but not the address sets.
@@ -73,7 +74,8 @@ pub(super) struct NamespaceRules {
     pub(super) sets: BTreeMap<String, AddressSet>,
     pub(super) counters: Counters,
     pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
-    /// The cost of the rules, without the elements of `sets`. If it exceeds [`MAX_COST`], the rules are incomplete.
+    /// The cost of the namespace's nftables rules, a measure of their memory use, without the elements of `sets`. If it exceeds
+    /// [`MAX_COST`], the rules are incomplete.
     pub(super) cost: usize,
     /// Whether all traffic of the namespace's isolated pods is denied, because their real rules would exceed the cost limit.
     pub(super) is_closed: bool,
@@ -283,8 +285,9 @@ impl<'a> Builder<'a> {
         matches
     }
 
-    /// Returns the matches with which a rule allows the built-in DNS. That runs on the node, but counts as a CoreDNS pod because policies
-    /// are written for CoreDNS. The port is the one that the client sent to, since queries are redirected if another program has port 53.
+    /// Returns the nftables rules with which the NetworkPolicy `rule` allows queries to the built-in DNS. The built-in DNS runs on the
+    /// node, but is treated as a CoreDNS pod, because policies are written for CoreDNS. The rules match the original destination port,
+    /// because queries are redirected if another program uses port 53.
     fn cluster_dns(&self, rule: &Rule) -> Vec<String> {
         let mut rules = Vec::new();
         for ip in &self.config.cluster_dns {

@@ -1,6 +1,7 @@
-//! The sandboxes on the bridge, from the results that the runtime's CNI library records.
+//! Finds the pod sandboxes on the bridge by reading the CNI results that the runtime's CNI library records.
 //!
-//! A record is written before the runtime reports a sandbox and removed with its address, so it is never behind, as the API may be.
+//! A result is written before the runtime reports its sandbox, and is removed when the sandbox's address is released. The results are
+//! therefore never out of date, whereas the pods in the API may be.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -23,7 +24,8 @@ pub(super) struct Sandbox {
     pub(super) ips: Vec<IpAddr>,
 }
 
-/// Reads the recorded sandboxes whose device still exists, since records survive a reboot.
+/// Reads the sandboxes from the CNI result files in `results`. Sandboxes whose network device no longer exists are left out, because the
+/// files survive a reboot.
 pub(super) fn read(results: &Path) -> Vec<Sandbox> {
     let files = std::fs::read_dir(results).into_iter().flatten().flatten();
     let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(FILE_PREFIX));

@@ -1,7 +1,7 @@
-//! The sets of pods' addresses that rules refer to. Pure.
+//! Computes the nftables sets of pod addresses that NetworkPolicy rules refer to. It does no I/O.
 //!
-//! A rule has one set for all its selectors, and one for all its named ports of a protocol; rules with the same ones share it. A
-//! changed pod costs one match for each selector in use.
+//! A rule has one set for all its selectors, and one for all its named ports of each protocol. Rules with the same selectors or ports share
+//! a set. When a pod changes, it is matched once against each selector in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +18,8 @@ use crate::kernel::ruleset::{Edit, Ruleset};
 pub(super) enum AddressSet {
     /// The addresses of the pods that any of the selectors matches.
     Peers(IpFamily, BTreeSet<Peer>),
-    /// The addresses and numbers of named ports: of this node's pods for ingress, of all for egress.
+    /// The pairs of pod address and port number to which the named ports resolve. The set covers this node's pods for ingress, and all pods
+    /// for egress.
     Ports(IpFamily, Direction, Protocol, BTreeSet<String>),
 }
 
@@ -54,7 +55,8 @@ impl AddressSet {
         }
     }
 
-    /// Adds the elements with the address `ip`, which is that of `pod`.
+    /// Adds to `to` the elements that `pod`, whose address is `ip`, contributes to this set: its address if a peer selects it, or its
+    /// address with each matching named port.
     fn collect(&self, ip: IpAddr, pod: &Pod, owners: Owners<'_>, to: &mut BTreeSet<Element>) {
         match self {
             Self::Peers(family, _) | Self::Ports(family, ..) if *family != IpFamily::of(ip) => {}
@@ -172,7 +174,8 @@ impl Sets {
         }
     }
 
-    /// Returns whether these sets have at most `limit` elements together. Sets that it has to compute for the count are not kept.
+    /// Returns whether the address sets in `sets` have at most `limit` elements in total. Sets that are not cached yet are computed only to
+    /// count them, and are not added to the cache.
     pub(super) fn fit(
         &self,
         sets: &BTreeMap<String, AddressSet>,

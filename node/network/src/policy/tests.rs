@@ -28,8 +28,8 @@ use crate::family::IpFamily;
 use crate::testbed::{self, Namespace, missing};
 
 const PORTS: [u16; 3] = [80, 81, 82];
-/// The timeout for something that must happen. Something that must not happen is awaited for [`SILENCE`], since packets between namespaces
-/// are delivered while they are sent.
+/// The timeout for an event that the test expects. To check that an event does not happen, a test waits only for [`SILENCE`]. That is
+/// enough because packets between network namespaces are delivered synchronously.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(40);
 
@@ -48,7 +48,7 @@ fn addresses(node: usize, host: usize) -> [IpAddr; 2] {
     both.map(|text| text.parse().expect("an address"))
 }
 
-/// Runs a future on a thread of its own in a namespace.
+/// Runs the future that `make` creates on a new thread inside the network namespace `inside`.
 fn spawn<F: Future>(
     inside: &Namespace,
     make: impl FnOnce() -> F + Send + 'static,
@@ -168,7 +168,8 @@ impl Node {
         Node { index, host, dir }
     }
 
-    /// A sandbox on the bridge, as the CNI plugin makes it.
+    /// Creates a network namespace for `pod` and connects it to the node's bridge, as the CNI plugin would. `host` is the host number of
+    /// its addresses.
     fn sandbox(&self, host: usize, pod: &Value) -> Host {
         let (sandbox, port) = (Host::new(), format!("veth{host}"));
         self.host.net.plug(&port, &sandbox.net);
@@ -253,8 +254,8 @@ impl Agent {
         assert!(self.admits("", TIMEOUT), "{:?}", self.health.problems());
     }
 
-    /// Sends updates without changing the agent's own pods, unlike `send`. It waits for two rounds, since the first may have begun before
-    /// the updates arrived.
+    /// Sends policy updates to the agent, and waits until they are enforced. Unlike `send`, it does not change the list of the agent's own
+    /// pods. It waits for two enforcement rounds, because the first may have begun before the updates arrived.
     fn send_alone(&self, updates: Vec<Update>) {
         for updates in [updates, Vec::new()] {
             let enforced = self.gate.enforced.subscribe();
@@ -273,7 +274,7 @@ impl Agent {
         self.send(Event::Snapshot(state));
     }
 
-    /// Registers a pod at the gate, as a pod's worker does once the sandbox runs.
+    /// Registers a pod and its addresses with the `PolicyGate`, as the pod's worker does once the sandbox runs.
     fn hand_in(&self, pod: &Value, ips: [IpAddr; 2]) {
         let pod = from_value(pod.clone()).expect("a pod");
         self.gate
@@ -323,7 +324,8 @@ fn policy(namespace: &str, name: &str, spec: &Value) -> Value {
     json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec})
 }
 
-/// A node with the pods `client`, `server` and `other` as hosts 2, 3 and 4, each labelled `app` with its name.
+/// Creates a node with the pods `client`, `server` and `other`, whose addresses have the host numbers 2, 3 and 4. Each pod has its name as
+/// its `app` label. Returns the node, the Pod objects and the pods' sandboxes.
 fn three_pods(bridge_netfilter: bool) -> (Node, [Value; 3], [Host; 3]) {
     let node = Node::new(0, bridge_netfilter);
     let names = [("client", 2), ("server", 3), ("other", 4)];

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
-/// The most lines in one [`Event::Changes`].
+/// The maximum number of lines of the policy stream that are combined into one [`Event::Changes`].
 const BATCH: usize = 4096;
 
 /// An event of the policy watch.
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_missing_route_means_that_the_master_does_not_support_policies() {
+    async fn only_a_404_response_means_that_the_master_does_not_support_network_policies() {
         for (code, is_missing) in [(404, true), (403, false), (503, false)] {
             let status = json!({"kind": "Status", "status": "Failure", "code": code});
             let event = master(vec![(code, status.to_string())]).next().await;
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn incomplete_snapshot_is_discarded() {
+    async fn policy_snapshot_is_discarded_if_its_stream_ends_before_it_is_complete() {
         let cut = format!("\"snapshot\"\n{NAMESPACE}\n");
         let whole = format!("\"snapshot\"\n\"synced\"\n\"heartbeat\"\n{NAMESPACE}\n");
         let mut events = master(vec![(200, cut), (200, whole)]);

@@ -1,4 +1,4 @@
-//! This machine's addresses.
+//! Lists the IP addresses of this machine's network interfaces.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -25,13 +25,14 @@ use crate::services::{Key, ServiceState};
 
 /// The initial backoff after a rejected transaction; it doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
-/// The minimum interval between two restorations of the proxy's rules, in case another program undoes each.
+/// The minimum interval between two restorations of the proxy's rules. It prevents a busy loop if another program removes the rules after
+/// every restoration.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the kernel's rules equal to the cluster's Services, for ever. The rules stay when this is dropped.
+/// Keeps the kernel's rules in sync with the cluster's Services until the future is dropped. The rules stay in place after that.
 ///
-/// Until Services and EndpointSlices have been listed, the rules of the former run stay as they are, so that a restart does not break
-/// what works. If they are lost meanwhile, they are restored from the checkpoint.
+/// Until Services and EndpointSlices have been listed, the rules of the agent's previous run are left unchanged, so that a restart does not
+/// interrupt traffic. If those rules are lost in the meantime, they are restored from the checkpoint.
 pub(crate) async fn run(
     configs: Vec<ProxyConfig>,
     mut inputs: ProxyInputs,
@@ -106,7 +107,7 @@ struct Proxy {
     kernels: Vec<Kernel>,
     addresses: BTreeSet<IpAddr>,
     budget: Budget,
-    /// The node state with which the listed Services were last planned.
+    /// The state of this node that was used when the rules for all Services were last planned.
     planned: Option<NodeState>,
 }
 
@@ -193,7 +194,8 @@ impl Proxy {
     }
 }
 
-/// Records an Event for each Service that has newly lost rules.
+/// Records a warning Event for each Service that the proxy has newly stopped serving in full, because the Service is too large or one of
+/// its ports is unavailable.
 fn warn(agent: &dyn NodeAgent, state: &ServiceState, before: &NodeState, now: &NodeState) {
     for service in state.some_services(Some(&(&now.rejected - &before.rejected))) {
         let message = format!(

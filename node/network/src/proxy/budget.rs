@@ -1,7 +1,8 @@
-//! Limits the rules of one namespace's Services. Pure.
+//! Limits the number of proxy rules that one namespace's Services may cause. It does no I/O.
 //!
-//! A Service needs an entry for each of its ports at each address, source range and endpoint, so a small object can ask for millions.
-//! The large Services of a namespace share a budget. The others cost no more than their number, which a ResourceQuota can limit.
+//! A Service needs an entry for each of its ports at each address, source range and endpoint, so a small object can require millions of
+//! entries. The large Services of a namespace therefore share a budget. The cost of small Services is bounded by their number, which a
+//! ResourceQuota can limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +12,12 @@ use crate::services::{Key, ServiceInfo, ServiceState};
 
 /// The maximum total cost of the large Services of one namespace; see [`RULE_COST`].
 pub(super) const MAX_COST: usize = 150_000;
-/// The cost above which a Service counts as large.
+/// The cost, in proxy rule entries, above which a Service counts as large. The large Services of a namespace share a budget.
 const SMALL_COST: usize = 500;
-/// The number of port name comparisons that cost as much as one entry.
+/// The number of port name comparisons that count as one entry in the cost of a Service's proxy rules.
 const COMPARISONS: usize = 1000;
 
-/// The costs of the large Services.
+/// The rule cost of each Service that is large enough to count against its namespace's budget for proxy rules.
 #[derive(Default)]
 pub(super) struct Budget(BTreeMap<Key, usize>);
 
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn large_services_exceed_only_the_budget_of_their_own_namespace() {
+    fn large_services_use_up_only_the_rule_budget_of_their_own_namespace() {
         for shape in [[300, 300, 0, 1], [100, 0, 100, 1], [100, 0, 0, 1000]] {
             let (mut state, mut budget) = (ServiceState::default(), Budget::default());
             let key = |name: &str| BTreeSet::from([("a".to_owned(), name.to_owned())]);

@@ -1,7 +1,8 @@
-//! Selects the endpoints of a service port, as a pure function of the Service, its slices and this node.
+//! Selects the endpoints of a service port from the Service, its EndpointSlices and this node's name and zone. It does no I/O.
 //!
-//! Ready endpoints are used; when there are none, terminating endpoints that are still serving (KEP-1669). If all ready endpoints have
-//! topology hints, only those hinted for this node, or for its zone, are used (KEP-3015). This module must not know rules.
+//! Ready endpoints are used. If there are none, terminating endpoints that are still serving are used (KEP-1669). If all ready endpoints
+//! have topology hints, only those hinted for this node, or for its zone, are used (KEP-3015). This module must not know about nftables or
+//! iptables rules.
 //!
 //! Upstream: `pkg/proxy/topology.go`.
 
@@ -14,9 +15,9 @@ use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState, compact}
 /// The endpoints of one service port in one address family.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PortEndpoints {
-    /// The selected endpoints on any node.
+    /// The endpoints that receive the Service port's traffic when it may go to any node of the cluster.
     pub(super) cluster: Vec<SocketAddr>,
-    /// The selected endpoints on this node.
+    /// The endpoints that receive the Service port's traffic when it must stay on this node.
     pub(super) local: Vec<SocketAddr>,
     /// All endpoints that are still serving. Existing flows to them may continue.
     pub(super) serving: Vec<SocketAddr>,
@@ -62,7 +63,7 @@ pub(super) fn endpoints(
     }
 }
 
-/// The endpoints in all slices of the Service, each address once.
+/// Returns the endpoints of one Service port and IP family, from all of the Service's slices. Each address appears once.
 fn find<'a>(
     state: &'a ServiceState,
     service: &ServiceInfo,

@@ -1,4 +1,5 @@
-//! Keeps `spec.externalIPs` from taking a port that the built-in load balancer has given to another namespace. Pure.
+//! Keeps a Service's `spec.externalIPs` from taking a port that the built-in load balancer has given to a Service in another namespace. It
+//! does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,8 +23,8 @@ impl Conflict {
     }
 }
 
-/// Returns the conflicts between `externalIPs` and load balancers, by Service. Services that are too large are skipped, so the work is
-/// bounded as their rules are.
+/// Returns the conflicts between `externalIPs` and load balancers, by Service. Services that are too large to get proxy rules are skipped,
+/// so that the same limit bounds this work.
 pub(super) fn conflicts(state: &ServiceState, own: &NodeState) -> BTreeMap<Key, Conflict> {
     let external = state
         .services()

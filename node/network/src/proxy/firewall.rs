@@ -1,6 +1,7 @@
-//! One interface to both proxy modes, nftables and iptables: it turns a plan into rules and writes them to the kernel.
+//! A common interface to both proxy modes, nftables and iptables. It has the selected mode render a plan as rules, and writes those rules
+//! to the kernel.
 //!
-//! It must not decide what the rules are.
+//! This module itself must not decide what the rules are.
 
 use super::ProxyConfig;
 use super::ProxyMode;
@@ -19,7 +20,7 @@ use crate::kernel::nft;
 use crate::kernel::ruleset::{Ruleset, Set, full, full_keeping_dynamic_sets};
 use crate::kernel::table_watch::TableWatch;
 
-/// The rules of one family that the kernel has.
+/// The proxy rules that are currently in the kernel for one IP family.
 #[derive(Debug)]
 pub(super) enum Rules {
     Nftables(Table),
@@ -113,12 +114,13 @@ async fn replace_table(
     Ok(())
 }
 
-/// Clears away the rules of both modes in both families.
+/// Removes the service proxy's rules of both modes, nftables and iptables, for both IPv4 and IPv6.
 pub(crate) async fn remove_rules() {
     remove_other_families(&[]).await;
 }
 
-/// Clears away the rules of a former run in a family that the cluster no longer has.
+/// Removes the proxy's nftables and iptables rules for each IP family that is not in `kept`. Such rules are left from an earlier run, when
+/// the cluster still had that family.
 pub(super) async fn remove_other_families(kept: &[IpFamily]) {
     for family in [IpFamily::V4, IpFamily::V6] {
         if !kept.contains(&family) {
@@ -186,7 +188,7 @@ impl Watch {
         Ok(Watch { kind, lost: false })
     }
 
-    /// Whether the kernel has rules of this mode.
+    /// Returns whether the kernel has proxy rules for this IP family in the watched proxy mode, nftables or iptables.
     pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
             Kind::Nftables(_) => {
@@ -205,7 +207,8 @@ impl Watch {
         }
     }
 
-    /// Whether somebody has changed the rules since the last call. `rules` are those that were written, if any were.
+    /// Returns whether another program has changed the firewall rules since the last call. `rules` holds, for each IP family, the rules
+    /// that the proxy has written, if any.
     pub(super) async fn were_changed(&mut self, rules: &[(IpFamily, Option<&Rules>)]) -> bool {
         let changed = match &mut self.kind {
             Kind::Nftables(table) => table.take() > 0,
@@ -222,8 +225,8 @@ impl Watch {
         std::mem::take(&mut self.lost) || changed
     }
 
-    /// Records that the proxy itself has made this number of transactions. `None` means that it failed, after which it replaces all rules
-    /// anyway.
+    /// Records how many nftables transactions the proxy itself has made, so that changes by other programs can be detected. `None` means
+    /// that the proxy's update failed, after which it replaces all rules anyway.
     pub(super) fn applied(&mut self, transactions: Option<u32>) {
         if let Kind::Nftables(table) = &mut self.kind {
             let seen = table.take();
@@ -232,7 +235,8 @@ impl Watch {
     }
 }
 
-/// Returns whether the `iptables-save` output `text` has the jump rules, and the chains of `rules`.
+/// Returns whether the `iptables-save` output `text` contains all of the proxy's jump rules, and all chains of `rules` with their expected
+/// content.
 fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
     let saved = Saved::parse(text);
     let has = |table, chains: &Chains| {

@@ -20,7 +20,8 @@ use tokio::sync::watch;
 use crate::family::IpFamily;
 use crate::local_node::LocalNode;
 
-/// How long a change may wait for the kernel before the proxy counts as unhealthy, as kube-proxy's.
+/// How long a change may wait to be written to the kernel before the proxy reports itself as unhealthy. The value is the same as
+/// kube-proxy's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the rules are in sync with the cluster.
@@ -48,7 +49,8 @@ impl Health {
         self.0.lock().families = families.to_vec();
     }
 
-    /// Records that a sync is pending. It is called repeatedly until the sync succeeds.
+    /// Records that a sync of the proxy's rules is pending. It is called repeatedly until the sync succeeds, and only the time of the first
+    /// call is kept.
     pub(super) fn changing(&self) {
         self.0.lock().waiting.get_or_insert_with(Instant::now);
     }
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn terminating_node_fails_only_healthz_and_a_stalled_proxy_fails_livez() {
+    async fn a_terminating_node_fails_healthz_but_not_livez_and_a_stalled_proxy_fails_livez() {
         let health = Health::new();
         let (node, seen) = watch::channel(LocalNode::default());
         let router = router(health.clone(), seen);

@@ -19,7 +19,8 @@ use text::{Chains, Tables};
 
 /// The bit of the packet mark that asks for masquerading.
 const MARK: &str = "0x4000/0x4000";
-/// The chain in which packets to Services are translated (in `nat`), and in which untranslated packets are stopped (in `filter`).
+/// The name of two iptables chains. In the table `nat`, the chain redirects packets for Services to their endpoints. In the table `filter`,
+/// it stops packets for Services that were not redirected.
 const SERVICES: &str = "KUBE-SERVICES";
 const NODE_PORTS: &str = "KUBE-NODEPORTS";
 const POSTROUTING: &str = "KUBE-POSTROUTING";
@@ -52,7 +53,7 @@ const NEW_CONNECTIONS: &str =
 /// The rule comment that identifies rules as ours, and not as those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";
 
-/// The rules of a plan. The same input gives the same text.
+/// Returns the iptables rules that implement `plan`. The same input always gives the same rules.
 pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Tables {
     let mut builder = Builder {
         config,
@@ -130,7 +131,8 @@ impl Builder<'_> {
         self.filter(REJECT, "-j REJECT".into());
     }
 
-    /// Adds the rules that follow those of all Services.
+    /// Adds the rules that come after the rules of all Services: the jump to the NodePort chain, and the rejection of packets that no
+    /// Service has matched.
     fn end(&mut self, pool_addresses: &BTreeSet<IpAddr>) {
         let dns = self.config.cluster_dns;
         // These addresses of the node have no NodePorts. The kernel does not route from ::1 to a pod.
@@ -190,7 +192,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds rules that send packets for these addresses to `chain`.
+    /// Adds iptables rules that send packets for the service port `planned` at any of the `addresses` to `chain`.
     fn dispatch(&mut self, planned: &PlannedPort, addresses: &[IpAddr], chain: &str) {
         for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);
@@ -198,7 +200,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds rules that stop the packets for these addresses that were not translated.
+    /// Adds filter rules for packets that are sent to the port `planned` at one of `addresses` and that were not translated to an endpoint.
+    /// `how` is the iptables target that drops or rejects them.
     fn stop(&mut self, planned: &PlannedPort, addresses: &[IpAddr], how: &str) {
         for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);

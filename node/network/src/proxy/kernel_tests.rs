@@ -96,7 +96,8 @@ impl Testbed {
     }
 }
 
-/// The Service `10.43.0.5` with this spec, whose endpoints are these pods.
+/// Returns a state with one Service, which has the cluster IP `10.43.0.5` and the fields in `spec`. Its endpoints are the test pods whose
+/// indexes are in `pods`.
 fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
     let mut state = ServiceState::default();
     let mut base = json!({"clusterIP": "10.43.0.5"});
@@ -255,7 +256,8 @@ fn cluster_ip_works_with_and_without_bridge_netfilter() {
     }
 }
 
-/// New connections find an endpoint at every moment of a change: none falls between the old rules and the new.
+/// Checks that new connections reach an endpoint at every moment while the endpoints change, so that there is no gap between the old rules
+/// and the new.
 #[test]
 fn no_connection_is_refused_while_endpoints_change() {
     /// The number of endpoint changes in the test. Each is a chance for a packet to pass the rules while they change.
@@ -365,7 +367,7 @@ fn clients_with_session_affinity_keep_their_endpoint() {
 }
 
 #[test]
-fn connections_outlive_changes_of_other_endpoints() {
+fn established_connection_survives_changes_of_the_services_endpoints() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[0], Vec::new());
         let mut stream = testbed
@@ -384,7 +386,7 @@ fn connections_outlive_changes_of_other_endpoints() {
 }
 
 #[test]
-fn host_ports_lead_to_their_pod() {
+fn traffic_to_a_host_port_reaches_the_pod_that_declares_it() {
     each_mode(false, |testbed| {
         let host_port = HostPort {
             host_ip: None,
@@ -413,7 +415,7 @@ fn host_ports_lead_to_their_pod() {
     });
 }
 
-/// A UDP socket in a namespace that always sends from one port.
+/// Returns a UDP socket in the network namespace `from` that is connected to `to`, so that it always sends from the same port.
 fn talker(from: &Namespace, to: &str) -> UdpSocket {
     let to = to.to_owned();
     from.run(move || {

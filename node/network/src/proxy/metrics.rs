@@ -1,4 +1,4 @@
-//! kube-proxy's metrics, and their port: `/metrics` and `/proxyMode`.
+//! kube-proxy's metrics, and the routes of the metrics port: `/metrics` and `/proxyMode`.
 //!
 //! Upstream: `pkg/proxy/metrics`.
 
@@ -14,7 +14,8 @@ use k8s_openapi::jiff::Timestamp;
 use super::ProxyMode;
 use crate::services::Trigger;
 
-/// The buckets of the network programming latency, in seconds: 0.25 and 0.5, then in steps of 1 to 60, of 5 to 120 and of 30 to 300.
+/// The histogram buckets of the network programming latency, in seconds. They are 0.25 and 0.5, then every second up to 60, every 5 seconds
+/// up to 120, and every 30 seconds up to 300.
 const PROGRAMMING_SECONDS: [f64; 80] = {
     let (mut bounds, mut i) = ([0.25; 80], 1);
     while i < bounds.len() {

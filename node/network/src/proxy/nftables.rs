@@ -1,7 +1,8 @@
-//! The plan as rules of nftables: a pure function into a [`Ruleset`].
+//! Translates the proxy's plan into nftables rules, as a [`Ruleset`]. It does no I/O, and does not depend on how the rules reach the
+//! kernel.
 //!
-//! One map leads from address, protocol and port to the chain of a service port, so that the cost of a packet does not
-//! grow with the number of Services. It must not know how rules reach the kernel.
+//! One map leads from address, protocol and port to the chain of a Service port, so that the cost of a packet does not grow with the number
+//! of Services.
 //!
 //! Upstream: `pkg/proxy/nftables`.
 
@@ -20,12 +21,13 @@ use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::services::{ServiceInfo, ServicePort};
 
-/// The first version of `nft` that is known to take `numgen` in the key of a named map.
+/// The first version of `nft` that is known to accept `numgen` in the key of a named map.
 pub(super) const ENDPOINT_MAPS_SINCE: [u32; 3] = [1, 0, 6];
-/// The name prefix of the map and the chain for all cluster IPs with the same number of endpoints. That number completes the name.
+/// The name prefix of the nftables map and chain that all cluster IPs with the same number of endpoints share. That number is appended to
+/// the prefix.
 const ENDPOINT_MAP: &str = "endpoints-";
 
-/// The table that belongs to the proxy alone.
+/// Returns the nftables family and name of the table that only the service proxy uses.
 pub(super) fn table_name(family: IpFamily) -> String {
     format!("{} xebec", family.nft())
 }
@@ -69,8 +71,9 @@ impl Builder<'_> {
             .element("hairpins", format!("{ip} . {ip}"), String::new());
     }
 
-    /// Puts a cluster IP's endpoints into the map of all cluster IPs with that number of endpoints. It then needs no chain of its own: both
-    /// `nft` and the kernel go through all chains for every change, but not through the elements of a map.
+    /// Adds the endpoints of a cluster IP to the nftables map that all cluster IPs with the same number of endpoints share. The cluster IP
+    /// then needs no chain of its own. This is faster, because both `nft` and the kernel iterate over all chains for every change, but not
+    /// over the elements of a map.
     fn map_endpoints(&mut self, planned: &PlannedPort, endpoints: &[SocketAddr]) {
         let (ip, count, port) = (self.ip, endpoints.len(), &planned.port);
         let name = format!("{ENDPOINT_MAP}{count}");
@@ -177,7 +180,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds an element for the port at each of the addresses to a set or map.
+    /// Adds one element to the nftables set or map `set` for each of the `addresses`. The key is the address with the protocol and number
+    /// of `port`, and the value is `verdict`.
     fn dispatch(&mut self, set: &str, addresses: &[IpAddr], port: &ServicePort, verdict: &str) {
         for ip in addresses {
             let key = format!("{ip} . {} . {}", port.protocol.lowercase(), port.port);
@@ -185,7 +189,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Puts a NodePort, if there is one, into a set or map.
+    /// Adds the NodePort of `port`, if it has one, to the nftables set or map `set`, with the value `verdict`.
     fn dispatch_node_port(&mut self, set: &str, port: &ServicePort, verdict: &str) {
         if port.node_port != 0 {
             let key = format!("{} . {}", port.protocol.lowercase(), port.node_port);
@@ -240,7 +244,8 @@ impl Builder<'_> {
         format!("goto {chain}")
     }
 
-    /// Adds the session affinity set of an endpoint and the chain that leads to the endpoint, and returns both.
+    /// Adds the session affinity set of an endpoint, and the chain that records the client in that set and forwards to the endpoint.
+    /// Returns the names of the set and of the chain. `seconds` is the affinity timeout.
     fn sticky(
         &mut self,
         names: &Names,
@@ -263,7 +268,9 @@ impl Builder<'_> {
         (remembered, target)
     }
 
-    /// Adds the entry point for traffic to NodePorts, external addresses and load balancer addresses.
+    /// Adds the chain that handles a Service's traffic to NodePorts, external addresses and load balancer addresses, and returns the `goto`
+    /// statement that leads to it. `cluster` and `local` are the statements that send traffic to all endpoints and to this node's
+    /// endpoints.
     fn external(
         &mut self,
         names: &Names,

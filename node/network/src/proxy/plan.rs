@@ -1,7 +1,7 @@
-//! The plan of the proxy for Services and host ports in one address family, independent of the proxy mode: a pure function of the cluster
-//! and this node.
+//! Computes the proxy's plan for Services and host ports in one address family. The plan depends only on the state of the cluster and this
+//! node, and is the same for every proxy mode.
 //!
-//! It must not know rules.
+//! This module must not depend on iptables or nftables rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,8 +16,8 @@ use super::{HostPort, ProxyConfig};
 use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
 
-/// Returns whether a LoadBalancer Service may use this port at 127.0.0.1. The host's resolver, the agent and the container runtime listen
-/// there on the excluded ports.
+/// Returns whether a LoadBalancer Service may use this port at 127.0.0.1. Port 53 and the ports from 10000 up are excluded, because the
+/// host's resolver, the agent and the container runtime listen on such ports.
 fn is_free_at_localhost(port: u16) -> bool {
     port < 10_000 && port != 53
 }
@@ -64,7 +64,8 @@ pub(super) struct HealthCheck {
 }
 
 impl Plan {
-    /// The plan of the Services in `scope`, or of all. The same input gives the same plan.
+    /// Computes the proxy's plan for the Services in `scope`, or for all Services if `scope` is `None`. The same input always gives the
+    /// same plan.
     pub(super) fn new(
         state: &ServiceState,
         scope: Option<&BTreeSet<Key>>,
@@ -124,8 +125,8 @@ impl Plan {
         plan
     }
 
-    /// Merges a newer plan into this one, at a cost that grows only with its scope. Returns the previous plan of the Services that differ,
-    /// and the previous host ports.
+    /// Merges a newer plan into this one. The cost depends only on the number of Services that `newer` covers. Returns a plan with the
+    /// previous entries of the Services that changed, and with the previous host ports.
     pub(super) fn merge(&mut self, mut newer: Plan) -> Plan {
         let all = || {
             self.services
@@ -178,8 +179,8 @@ fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
-/// The ways in which the addresses of one Service port differ from those of its Service. Ports with equal differences share one copy of the
-/// Service.
+/// The ways in which the addresses that serve one Service port differ from those that its Service declares. Ports with the same differences
+/// share one copy of the Service.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Frontends {
     without_balancer: bool,
@@ -288,7 +289,7 @@ impl PlannedPort {
             || self.port.node_port != 0
     }
 
-    /// Whether some traffic goes to endpoints on this node only.
+    /// Returns whether a `Local` traffic policy, internal or external, restricts some of this port's traffic to endpoints on this node.
     pub(super) fn uses_local(&self) -> bool {
         self.service.internal_local || (self.has_external() && self.service.external_local)
     }
@@ -304,7 +305,8 @@ impl PlannedPort {
         ranges.map(|range| range.trunc().to_string()).collect()
     }
 
-    /// The addresses that a node holds for this Service alone. They must not lead to the node's own ports.
+    /// Returns the Service's addresses from the load balancer pool, which a node holds for this Service alone. Traffic to them must not
+    /// reach the node's own ports.
     pub(super) fn pool_addresses(&self) -> &[IpAddr] {
         if self.service.pool_address {
             &self.service.load_balancer_ips

@@ -1,4 +1,5 @@
-//! Loads the rules for a Service of each kind, to see whether this machine's kernel and programs take them.
+//! A preflight check that loads the rules for one sample Service of each kind, to verify that this machine's kernel and programs accept
+//! them.
 
 use serde_json::{from_value, json};
 
@@ -9,7 +10,8 @@ use crate::config::Config;
 use crate::error::NetworkError;
 use crate::services::{ServiceInfo, ServiceState, SliceInfo};
 
-/// Loads sample Service rules to check that the machine supports them. This changes the caller's network namespace.
+/// Loads sample Service rules into the kernel to check that the machine supports them. The rules are installed in the caller's network
+/// namespace, and are not removed.
 pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
     for config in ProxyConfig::of(config).await {
         let plan = Plan::new(

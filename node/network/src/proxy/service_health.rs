@@ -1,4 +1,5 @@
-//! `healthCheckNodePort`: where a load balancer asks whether this node has endpoints of a Service that wants local ones.
+//! Serves each Service's `healthCheckNodePort`. A load balancer asks this port whether the node has endpoints of a Service with
+//! `externalTrafficPolicy: Local`.
 //!
 //! Upstream: `pkg/proxy/healthcheck/service_health.go`.
 

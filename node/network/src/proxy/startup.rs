@@ -1,7 +1,7 @@
 //! The state that the proxy uses between its start and the first lists of Services and pods: the rules of the previous run, or a
 //! checkpoint.
 //!
-//! Pure. It must not know the kernel.
+//! This module does no I/O, and must not access the kernel.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::HostPort;
 use crate::services::{ServiceState, Snapshot};
 
-/// How long the host ports of the former run stay after Services were listed: pods report theirs one by one.
+/// How long the host ports that were saved by the agent's previous run are kept after the Services have been listed. The delay is needed
+/// because pods report their host ports one by one.
 const HOST_PORT_GRACE: Duration = Duration::from_secs(10);
 
-/// The content of the checkpoint.
+/// The content of the proxy's checkpoint: the Services and host ports that it last served.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Saved {
     pub(crate) services: Snapshot,
@@ -27,7 +28,7 @@ pub(super) struct Startup {
     host_ports: Vec<HostPort>,
     /// Whether the kernel still has the rules of the previous run. They may be newer than the checkpoint.
     inherited: bool,
-    /// When the saved host ports expire; set once Services are listed.
+    /// The time at which the host ports that were saved by the previous run expire. It is `None` until the Services have been listed.
     grace_ends: Option<Instant>,
 }
 
@@ -41,13 +42,14 @@ impl Startup {
         }
     }
 
-    /// Records that another program has changed the rules. Returns whether a checkpoint can restore them.
+    /// Records that another program has changed the proxy's rules. Returns whether the rules can be restored from a checkpoint.
     pub(super) fn rules_lost(&mut self) -> bool {
         self.inherited = false;
         self.services.is_some()
     }
 
-    /// Returns the saved Services to write while none are listed, or `None` if the kernel's rules should be left alone.
+    /// Returns the Services from the checkpoint, for which the proxy writes rules until Services have been listed from the API. Returns
+    /// `None` if the kernel's rules should be left unchanged.
     pub(super) fn services(&mut self, host_ports: &[HostPort]) -> Option<&ServiceState> {
         self.inherited &= host_ports.iter().all(|port| self.host_ports.contains(port));
         self.services.as_ref().filter(|_| !self.inherited)
@@ -65,8 +67,8 @@ impl Startup {
         (!self.host_ports.is_empty()).then(|| ends - now)
     }
 
-    /// Returns the `known` host ports, followed by the saved host ports of pods. Those of the cluster DNS are left out, since it reports
-    /// its own at once.
+    /// Returns the `known` host ports, followed by the pods' other host ports that the agent's previous run saved. The saved ports of the
+    /// cluster DNS are left out, because the DNS reports its current ones at once.
     pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: &[IpAddr]) -> Vec<HostPort> {
         let key = |port: &HostPort| {
             (

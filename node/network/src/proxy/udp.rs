@@ -1,7 +1,7 @@
-//! Decides which tracked UDP flows are stale. Pure.
+//! Decides which UDP flows in connection tracking are stale. It does no I/O.
 //!
-//! A client that keeps its port would be sent forever to the endpoint that it reached first. Frontends are both ports of Services and host
-//! ports. This module must not know how flows are found or deleted.
+//! Unless its flow is deleted, a client that keeps its source port would be sent forever to the endpoint that it reached first. This
+//! applies to both Service ports and host ports, which are called frontends here. This module must not know how flows are found or deleted.
 //!
 //! Upstream: `pkg/proxy/conntrack/cleanup.go`.
 
@@ -62,13 +62,14 @@ impl UdpFrontends {
         self.add(front, [pod].into());
     }
 
-    /// Adds a frontend with its endpoints. Of two equal frontends the first wins, as in the rules.
+    /// Adds a UDP frontend of a Service with its endpoints. If an equal frontend was added before, the earlier one is kept, as it is in the
+    /// proxy's packet rules.
     fn add(&mut self, front: Frontend, endpoints: BTreeSet<SocketAddr>) {
         self.0.entry(front).or_insert(endpoints);
     }
 
-    /// Returns whether the change from `before` may have made flows stale: an endpoint or a frontend is gone, or a frontend has its first
-    /// endpoint, which older flows bypass.
+    /// Returns whether the change from `before` to `self` may have left stale UDP flows in conntrack. That is the case if an endpoint or a
+    /// frontend is gone, or if a frontend has got its first endpoint, which existing flows would bypass.
     pub(super) fn leaves_flows(&self, before: &UdpFrontends) -> bool {
         let mut old = before.0.iter();
         let lost =
@@ -78,8 +79,8 @@ impl UdpFrontends {
         lost || new.any(|(front, endpoints)| !endpoints.is_empty() && !had_some(front))
     }
 
-    /// Whether a tracked flow leads elsewhere than to an endpoint. `before` names frontends that may be gone, `own` this node's
-    /// addresses.
+    /// Returns whether the conntrack entry of a UDP flow to `destination` is stale, because the `endpoint` that it leads to no longer
+    /// serves that destination. `before` holds the previous frontends, some of which may be gone. `own` holds this node's addresses.
     pub(super) fn is_stale(
         &self,
         before: &UdpFrontends,
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn conntrack_is_scanned_when_flows_may_have_become_stale() {
+    fn conntrack_table_is_scanned_only_when_an_endpoint_change_may_leave_stale_udp_flows() {
         let [none, one, two] = [
             &[][..],
             &["10.42.0.1:53"],

@@ -1,4 +1,5 @@
-//! Detects address conflicts, which no choice of path can work around. Pure.
+//! Detects conflicts of this node's addresses with the machine's networks or with other nodes. No choice of route can work around such a
+//! conflict. It does no I/O.
 
 use ipnet::IpNet;
 
@@ -8,7 +9,7 @@ use crate::config::{BRIDGE, Backend};
 use crate::error::NetworkError;
 use crate::kernel::netlink::Observed;
 
-/// The first conflict that concerns this node.
+/// Returns the first network conflict that affects this node, either with another network on the host or with another node.
 pub(super) fn find(
     config: &RoutesConfig,
     nodes: &Nodes,
@@ -24,8 +25,8 @@ pub(super) fn find(
     on_host.or_else(|| with_another_node(config, nodes))
 }
 
-/// A network of this machine that is inside a range of the cluster. Single addresses are left out: proxies and DNS caches put those of
-/// Services on devices.
+/// Returns an error if a network of this machine is inside one of the cluster's pod or Service ranges. Single addresses without a subnet
+/// are ignored, because proxies and DNS caches assign Service addresses to devices in that form.
 pub(crate) fn overlapping_network(
     config: &RoutesConfig,
     observed: &Observed,

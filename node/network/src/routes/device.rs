@@ -1,6 +1,7 @@
-//! The logic that the tunnel devices share: each is created when needed, and kept up with its MTU and address.
+//! The logic that the tunnel devices share: each device is created when needed, and is kept in the state `up` with the right MTU and
+//! address.
 //!
-//! It must not know peers.
+//! This module must not depend on the tunnel's peers.
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::link::LinkMessage;
@@ -18,7 +19,7 @@ pub(super) struct Device<'a> {
     pub(super) request: LinkMessage,
     pub(super) mac: Option<[u8; 6]>,
     pub(super) mtu: u32,
-    /// This node's podCIDRs. The first IPv4 address, which no pod gets, is the device's.
+    /// This node's podCIDRs. The device gets the first address of the IPv4 range, which is given to no pod.
     pub(super) own: &'a [IpNet],
 }
 

@@ -1,6 +1,7 @@
-//! One round of work on the kernel: tunnel devices, their peers, and the routes. All is read each time, and changed where it differs.
+//! Reconciles the kernel's tunnel devices, their peers and the routes. Each round reads all of them from the kernel, and changes those that
+//! differ from the desired state.
 //!
-//! It must not know Node objects.
+//! This module must not know about Node objects.
 
 use std::net::IpAddr;
 
@@ -57,8 +58,9 @@ impl Reconciler<'_> {
         })
     }
 
-    /// Reconciles the tunnel devices and routes once. A step that fails, or an unreachable node, does not block the others. The result has
-    /// only failures that no other node can cause; the rest are in the plan.
+    /// Reconciles the tunnel devices and routes once. A step that fails, or an unreachable node, does not block the other steps and nodes.
+    ///
+    /// Only failures that are local to this node are returned. Failures that another node can cause are recorded in `self.plan` instead.
     pub(super) async fn round(
         &mut self,
         nodes: &Nodes,
@@ -247,7 +249,8 @@ impl Reconciler<'_> {
     }
 }
 
-/// Loads the rules and makes the tunnel device that the backend cannot do without, in the caller's network namespace.
+/// Checks that the kernel supports the configured backend. It loads the nftables rules and creates the backend's tunnel device, if the
+/// backend requires one, in the caller's network namespace.
 pub(crate) async fn check_support(config: &RoutesConfig) -> Result<(), NetworkError> {
     let (handle, mut observed) = (connect()?, Observed::default());
     nft::apply(rules::TABLE, &rules::render(config)).await?;

@@ -1,4 +1,4 @@
-//! The network information of each Node object that routes depend on, from a watch.
+//! Watches Node objects, and keeps the network information of each node that routes depend on.
 //!
 //! This module must not know the kernel.
 
@@ -17,7 +17,8 @@ use super::publish::{Annotations, Published};
 use crate::config::dns_source;
 use crate::retrying_watch::{is_complete, retrying_watch};
 
-/// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, as in the checkpoints of all releases.
+/// A node's pod CIDRs and addresses. If the node has IPv4, the fields `pod_cidr` and `address` hold the IPv4 values, which is how all
+/// releases have written them to their checkpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeNetwork {
     #[serde(with = "crate::as_text::one")]
@@ -84,17 +85,18 @@ impl NodeNetwork {
     }
 }
 
-/// The addresses that nodes send from, beside their InternalIPs.
+/// The source addresses that nodes use in addition to their InternalIPs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeAliases {
     /// Pairs of a node's InternalIP and another address that the node sends from.
     pub(crate) of_nodes: Vec<(IpAddr, IpAddr)>,
-    /// The addresses from which the nodes' DNS processes send.
+    /// The source addresses that the nodes' DNS processes use for the packets that they send.
     pub(crate) of_dns: Vec<IpAddr>,
 }
 
-/// Returns the additional source addresses of nodes: a node calls Services from the address of its bridge, and sends into a tunnel from the
-/// address of that device. A node that answers no probes is skipped, since it may have given these addresses to pods.
+/// Returns the additional source addresses that each node's traffic may have. A node connects to Services from the address of its bridge,
+/// and sends into a tunnel from the address of the tunnel device. A node that does not answer probes is skipped, since it may have given
+/// these addresses to pods.
 pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
     let mut aliases = NodeAliases::default();
     for node in nodes

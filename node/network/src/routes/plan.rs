@@ -1,6 +1,6 @@
 //! Plans the routes to other nodes: the candidate paths to each node, the routes that the chosen paths need, and why a node is unreachable.
 //!
-//! Pure. It must not know netlink's messages.
+//! This module does no I/O, and must not depend on netlink's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,11 +23,11 @@ pub(super) const UNREACHABLE_METRIC: u32 = 8888;
 /// The minimum MTU of IPv6. A device with a smaller MTU loses its IPv6 routes.
 pub(super) const MIN_IPV6_MTU: u32 = 1280;
 
-/// Where the list of nodes is from.
+/// The source of the list of nodes: the API, or the node's checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Api,
-    /// The nodes are from the checkpoint, which may be older than the kernel's routes, so only missing routes are added.
+    /// The list of nodes comes from the checkpoint on disk. It may be older than the kernel's routes, so only missing routes are added.
     Checkpoint,
 }
 
@@ -76,7 +76,7 @@ pub(super) enum State {
     #[default]
     Unknown,
     Working,
-    /// The node answers on no path, but for less time than a restart may take.
+    /// The other node answers probes on none of the network paths, but has been silent for less time than a restart may take.
     Silent,
     Broken,
 }
@@ -86,7 +86,7 @@ pub(super) enum State {
 pub(super) struct Finding {
     /// The last path that worked.
     pub(super) path: Option<Path>,
-    /// The path's MTU, if it is smaller than the link's.
+    /// The MTU of the network path to the other node, if it is smaller than the MTU of the local link.
     pub(super) mtu: Option<u32>,
     #[serde(skip)]
     pub(super) state: State,
@@ -102,7 +102,7 @@ pub(super) struct Peer {
     pub(super) pod_cidrs: Vec<IpNet>,
     /// The MAC address of the peer's VXLAN devices.
     pub(super) mac: [u8; 6],
-    /// The peer's addresses on links of this node, each with the index of the device.
+    /// The peer's addresses that this node reaches directly on one of its links, each with the index of that link's network device.
     pub(super) next_hops: Vec<(IpAddr, Option<u32>)>,
     /// The possible paths to the peer, the best first.
     pub(super) candidates: Vec<Candidate>,
@@ -134,7 +134,8 @@ pub(super) struct Plan {
     pub(super) peers: Vec<Peer>,
     /// A problem on this node that keeps it from reaching others, and that another machine cannot have caused. It makes the node NotReady.
     pub(super) problem: Option<NetworkError>,
-    /// Why some node cannot be reached. A peer's power cut can take a link's carrier, and with it its addresses and routes.
+    /// The reason why one of the other nodes cannot be reached, if there is such a node. For example, when a peer loses power, the link to
+    /// it can lose its carrier, and with that its addresses and routes.
     pub(super) unreachable: Option<NetworkError>,
 }
 
@@ -265,7 +266,8 @@ impl Plan {
         }
     }
 
-    /// The tunnel devices that are needed, with their MTUs: those in use, and those on which a silent node may answer.
+    /// Returns the names of the tunnel devices that are needed, with their MTUs. These are the devices that are in use, and those through
+    /// which a node that currently answers no probes might be reached.
     pub(super) fn devices(&self, findings: &Findings) -> BTreeMap<&'static str, u32> {
         let mut devices = BTreeMap::new();
         for peer in &self.peers {
@@ -288,7 +290,7 @@ impl Plan {
         devices
     }
 
-    /// The routes to remove, and those to add or replace.
+    /// Returns the routes to remove, and the routes to add or replace, so that the `observed` kernel routes match this plan.
     pub(super) fn changes(
         &self,
         findings: &Findings,
@@ -324,8 +326,8 @@ impl Plan {
     }
 }
 
-/// Returns the routes to remove and to add so that, with WireGuard, pod traffic never leaves unencrypted through another device: neither by
-/// a route of a former backend nor by the default route, whatever else fails.
+/// Returns the routes to remove and the routes to add so that, with WireGuard, pod traffic never leaves unencrypted through another device.
+/// Whatever else fails, the traffic must follow neither a route of a former backend nor the default route.
 pub(super) fn clear_text_changes(
     config: &RoutesConfig,
     observed: &Observed,

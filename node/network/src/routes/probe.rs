@@ -1,7 +1,7 @@
 //! Sends and answers probes: UDP packets between the gateway addresses of two nodes' pod networks.
 //!
-//! They are built by hand, so that each takes the path that it tests and not that of the routes. The network sees what it would see of
-//! pods: a foreign address on the link, or a VXLAN packet. It must not know routes.
+//! The packets are built by hand, so that each takes the path that it tests, whatever the routing table says. To the network they look like
+//! pod traffic: a packet with a pod network address on the link, or a VXLAN packet. This module must not know routes.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -30,23 +30,25 @@ pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
 /// The lowest of the random source ports of probes. With random ports each packet is a new flow, as a pod's connection is, so a stateful
 /// firewall does not take it for a reply to the other node's probe.
 const FIRST_SOURCE_PORT: u16 = 0xc000;
-/// The time between two checks of a node in a small cluster.
+/// The interval between two probes of the path to another node in a small cluster.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
-/// The interval at which a node checks one other node in a large cluster.
+/// The average time between a node's checks of other nodes in a large cluster. The period at which each node is checked is this interval
+/// multiplied by the number of nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The most nodes that are sent probes in one second, whatever happens.
+/// The hard limit on the number of nodes that are probed in one second.
 const MAX_PER_SECOND: usize = 64;
 /// The size of the probe socket's buffer. Packets to a node that is down wait in it until ARP gives up, and must not block others.
 const BUFFER_BYTES: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"xbp1";
 const MESSAGE_BYTES: usize = 14;
-/// The message kind of an answer to a probe. The other kinds are probes and name a path.
+/// The value of a message's `kind` that marks an answer to a probe. All other values mark a probe, and identify the path over which it was
+/// sent.
 const ANSWER: u8 = 0;
 
 /// This node's pod CIDRs, and the peers that it probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// This node's podCIDRs; none while it lacks their gateway addresses.
+    /// This node's pod CIDRs. The list is empty while the node does not have the gateway addresses of those CIDRs.
     pub(super) own: Vec<IpNet>,
     pub(super) peers: Vec<Peer>,
 }
@@ -86,7 +88,7 @@ impl Message {
         })
     }
 
-    /// An IP packet that must not be fragmented, padded to `size`.
+    /// Builds an IP packet that carries this message, is padded to `size` bytes, and must not be fragmented.
     fn packet(self, from: IpAddr, to: IpAddr, size: u32) -> Vec<u8> {
         const UDP: u8 = 17;
         let octets = |ip| match ip {
@@ -192,7 +194,8 @@ impl Sockets {
         Ok(sockets)
     }
 
-    /// Sends a probe or an answer to a peer over one path. A packet that cannot be sent is treated as lost.
+    /// Sends a probe or an answer to a peer over the path `by`, and returns the number of bytes sent. Returns `None` if the packet cannot
+    /// be sent, which is treated like a lost packet.
     fn send(&self, peer: &Peer, pods: IpNet, by: Candidate, message: Message) -> Option<usize> {
         let own = IpFamily::of(pods.addr()).cidr(&self.own)?;
         let packet = message.packet(address(own), address(pods), by.mtu);
@@ -232,7 +235,7 @@ impl Sockets {
 struct Prober {
     sockets: Sockets,
     surveys: BTreeMap<String, Survey>,
-    /// The nodes by the addresses that their probes come from.
+    /// The other nodes, keyed by the source addresses of their probes.
     senders: BTreeMap<IpAddr, (String, IpNet)>,
     random: RandomState,
 }
@@ -382,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_cluster_costs_about_one_probe_a_second() {
+    fn a_node_in_a_large_cluster_sends_about_one_probe_per_second() {
         let peers = (0..2000_u32).map(|n| Peer {
             name: n.to_string(),
             pod_cidrs: vec![

@@ -29,7 +29,7 @@ const SERVED: &str = "xebec.io/load-balancer-addresses";
 const CONDITION: &str = "PodNetworkDegraded";
 /// The maximum number of unreachable nodes that the condition's message names.
 const MAX_NAMED: usize = 5;
-/// The shortest time between two writes.
+/// The minimum interval between two writes of this node's network information to its Node object.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -105,9 +105,10 @@ pub(crate) struct Published {
     balancing: Balancing,
     /// The nodes whose pods this node cannot reach. They are not written to the Node object.
     pub(crate) silent_nodes: BTreeSet<String>,
-    /// The message of the Node condition that reports broken paths, while that condition is true.
+    /// The message of the Node condition that reports broken network paths to other nodes, or `None` if that condition is not true.
     pub(super) broken: Option<String>,
-    /// Whether probing has reached a result for every path. Until then, as after a restart, the condition is not cleared.
+    /// Whether probing has reached a result for the network path to every other node. Until then, for example after a restart, the Node
+    /// condition that reports broken paths is not cleared.
     pub(super) is_settled: bool,
 }
 
@@ -161,7 +162,8 @@ pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
     cause.or_else(|| broken_paths(&plan.peers, findings))
 }
 
-/// Names the Ready nodes that answer on no path, with what was tried. A node that is down has a condition of its own.
+/// Returns a message that names the Ready nodes that answer no probes, with the network paths that were tried, or `None` if there are no
+/// such nodes. Nodes that are not Ready are left out, because their own condition reports that.
 fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
     let is_broken = |peer: &&Peer| {
         let finding = findings.get(&peer.name);
@@ -238,7 +240,8 @@ pub(crate) async fn publish(
     }
 }
 
-/// Patches the Node object where `own` differs from `stored`, and returns whether anything differed.
+/// Patches the Node object where the values that this node wants to publish (`own`) differ from those that the Node has (`stored`). Returns
+/// whether anything differed.
 async fn write(
     nodes: &Api<Node>,
     name: &str,

@@ -1,4 +1,4 @@
-//! The nftables rules that paths between nodes need. Pure.
+//! Builds the nftables rules that are needed for pod traffic between nodes. It does no I/O.
 
 use super::{RoutesConfig, vxlan};
 use crate::config::Backend;
@@ -7,8 +7,8 @@ use crate::kernel::ruleset::{Ruleset, full};
 
 pub(super) const TABLE: &str = "xebec-tunnel";
 
-/// The rule that lowers the TCP segment size that either end offers to what the routes to both ends carry. A client outside the cluster may
-/// never get the ICMP message about the path MTU.
+/// The nftables rule that clamps the TCP maximum segment size in SYN packets to fit the MTU of the routes to both ends. It is needed
+/// because a client outside the cluster may never get the ICMP message about the path MTU.
 const CLAMP_MSS: &str = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu";
 
 pub(super) fn deletion() -> String {

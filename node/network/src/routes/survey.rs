@@ -1,7 +1,7 @@
-//! Finds the best working path to one node, then its MTU, and then checks it periodically.
+//! Finds the best working network path to one other node, then finds that path's MTU, and then checks the path periodically.
 //!
-//! A probe is answered over the kind of path that it arrived on, regardless of the routes. So both nodes see the same, and reach the same
-//! result without negotiating. Pure: it must not know packets.
+//! A probe is answered over the kind of path that it arrived on, regardless of the routes. So both nodes observe the same results, and
+//! choose the same path without negotiating. This module does no I/O, and must not know packets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,13 +10,14 @@ use tokio::time::Instant;
 
 use super::plan::{Candidate, Finding, Path, Peer, State};
 
-/// How long an answer is awaited.
+/// How long to wait for the answer to a probe.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a probe is sent before it counts as lost.
+/// The number of times that a probe is sent before it counts as lost.
 const ATTEMPTS: u8 = 3;
-/// How long a node may be silent before its path counts as broken, and the node not as merely restarting.
+/// How long a node may leave probes unanswered before the path to it counts as broken. A shorter silence may only mean that the node is
+/// restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(15);
-/// The number of checks after which a better path or a larger MTU is looked for again.
+/// The number of routine checks of the path to another node after which this node searches again for a better path or a larger MTU.
 const CHECKS_PER_SURVEY: u8 = 30;
 /// Common MTUs of networks: jumbo frames of clouds, Ethernet, PPPoE, and the usual tunnels.
 const MTUS: [u32; 14] = [
@@ -42,9 +43,9 @@ pub(super) struct Survey {
     /// The nonce that distinguishes answers to the current probes from older and forged answers.
     pub(super) nonce: u64,
     phase: Phase,
-    /// The probes of this phase, the best first. An MTU of 0 is a probe without padding.
+    /// The combinations of path and MTU to probe in the current phase, best first. An MTU of 0 stands for a probe without padding.
     options: Vec<Candidate>,
-    /// The probes that were answered: the index in `options`, and whether the answer was over IPv4.
+    /// The probes that were answered. Each is given as its index in `options`, and whether the answer arrived over IPv4.
     answered: BTreeSet<(usize, bool)>,
     attempts: u8,
     checks: u8,
@@ -69,8 +70,8 @@ impl Survey {
         survey
     }
 
-    /// Advances the survey when it is due, and returns the probes to send. `period` is the time between two checks; `nonce` is used if a
-    /// new phase begins.
+    /// Advances the probing of the peer node, and returns the probes to send. It is called when the survey is due. `period` is the interval
+    /// between two checks of a working path. `nonce` identifies the probes if a new phase begins.
     pub(super) fn advance(&mut self, now: Instant, period: Duration, nonce: u64) -> &[Candidate] {
         if self.attempts == ATTEMPTS || self.works(0) {
             self.conclude(now, period);
@@ -93,14 +94,14 @@ impl Survey {
         }
     }
 
-    /// Records that a packet came from the node. If it was silent, it is probed again at once.
+    /// Records that a packet has arrived from the other node. If that node had been unresponsive, it is probed again at once.
     pub(super) fn heard(&mut self, now: Instant) {
         if self.silent_since.is_some() && self.attempts == 0 {
             self.due = self.due.min(now);
         }
     }
 
-    /// Returns whether the probe at index `option` was answered in every IP family.
+    /// Returns whether the other node has answered the probe `self.options[option]` in every IP family of its pod CIDRs.
     fn works(&self, option: usize) -> bool {
         let mut families = self.peer.pod_cidrs.iter().map(|cidr| cidr.addr().is_ipv4());
         families.all(|is_ipv4| self.answered.contains(&(option, is_ipv4)))
@@ -166,7 +167,8 @@ impl Survey {
     }
 }
 
-/// Returns the probe sizes to try on a path, from `largest`, which the link carries, down to a probe without padding.
+/// Returns the probe sizes to try on a path, in descending order. The first is `largest`, the largest size that the link can carry, and the
+/// last is a probe without padding.
 fn sizes(path: Path, largest: u32) -> Vec<Candidate> {
     let smaller = MTUS
         .iter()

@@ -1,4 +1,4 @@
-//! Routes to other nodes in a real kernel.
+//! Tests of the routes to other nodes, against a real kernel.
 
 mod cluster;
 mod paths;

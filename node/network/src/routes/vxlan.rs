@@ -1,7 +1,7 @@
-//! The VXLAN devices, one for each family of the nodes' addresses.
+//! Manages the VXLAN devices, one for each IP family of the nodes' addresses.
 //!
-//! Nothing is learned from packets: a peer's MAC address follows from the network of its pods, and the forwarding entry says
-//! at which node's address it is. The device speaks the port that Linux gives VXLAN by itself. It must not know routes.
+//! The devices learn no addresses from packets: a peer's MAC address is derived from its pod CIDR, and a static forwarding entry maps it to
+//! the peer's node address. The devices use Linux's default UDP port for VXLAN. This module must not depend on routes.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,8 @@ pub(super) fn overhead(underlay: IpFamily) -> u32 {
     ip + 8 + 8 + 14
 }
 
-/// Returns the next hop towards a node's pods. IPv6 requires a next hop outside the pods' network.
+/// Returns the next hop towards a node's pods. For IPv4 it is the network address of `pod_cidr`. IPv6 requires a next hop outside the pods'
+/// network, so there it is the link-local address that is derived from `mac`.
 pub(super) fn gateway(pod_cidr: IpNet, mac: [u8; 6]) -> IpAddr {
     let [a, b, c, d, e, f] = mac;
     match pod_cidr {
@@ -117,10 +118,12 @@ pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_>
     }
 }
 
-/// A permanent neighbour or FDB entry: a MAC address, and the peer's end of the tunnel or the peer node's own address.
+/// A permanent neighbour or FDB entry, as a MAC address and an IP address. The IP address is the peer's end of the tunnel in a neighbour
+/// entry, and the peer node's own address in an FDB entry.
 type Entry = (Vec<u8>, IpAddr);
 
-/// Gives each peer an FDB entry that names its address, and a neighbour entry for each podCIDR. Others are removed if `prune`.
+/// Adds the entries for each peer to the VXLAN device: an FDB entry with the peer's node address, and a neighbour entry for each of its
+/// podCIDRs. If `prune` is set, all other entries are removed.
 pub(super) async fn set_peers(
     handle: &Handle,
     device: u32,

@@ -1,7 +1,7 @@
-//! The WireGuard device: this node's key, and a peer for each other node, set by the program `wg`.
+//! Configures the WireGuard device through the program `wg`, with this node's key and a peer for each other node.
 //!
-//! An endpoint that has a recent handshake is left alone: the kernel learns where a node behind NAT is from its packets. It must not
-//! know routes.
+//! The endpoint of a peer with a recent handshake is not changed, because the kernel learns the address of a node behind NAT from that
+//! node's packets. This module must not know about routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -30,7 +30,7 @@ pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
 pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The WireGuard keepalive interval. It keeps a NAT's mapping open, and lets the node behind the NAT send first.
 const KEEPALIVE_SECONDS: &str = "25";
-/// A session ends after this many seconds without a handshake.
+/// The number of seconds without a handshake after which a WireGuard session ends.
 const SESSION_SECONDS: u64 = 180;
 
 /// Returns whether `text` is a WireGuard key: 32 bytes in canonical base64. Nothing else is written to a configuration.
@@ -71,12 +71,13 @@ pub(super) async fn wg(arguments: &[&str], input: &str) -> Result<String, Networ
 pub(super) struct WireGuard {
     private_key: String,
     pub(super) public_key: String,
-    /// When endpoints without a handshake were last changed.
+    /// When the WireGuard peers that have no handshake were last switched to another endpoint.
     rotated: Instant,
 }
 
 impl WireGuard {
-    /// Reads the private key, or generates one. Losing the key is harmless, since the other nodes follow the annotation.
+    /// Reads the node's private key, or generates one. Losing the key is harmless, because the other nodes read the new public key from
+    /// this Node's annotation.
     pub(super) async fn open(agent_dir: &Path) -> Result<WireGuard, NetworkError> {
         let path = agent_dir.join("network/wireguard.key");
         let mut private_key = std::fs::read_to_string(&path)
@@ -144,7 +145,7 @@ impl WireGuard {
     }
 }
 
-/// A peer as the kernel has it.
+/// The state of a WireGuard peer, as read from the kernel.
 struct Found {
     endpoint: Option<SocketAddr>,
     allowed: BTreeSet<IpNet>,

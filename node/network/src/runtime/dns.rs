@@ -12,7 +12,7 @@ use crate::services::Protocol;
 const FIX: &str = "the agent restarts the DNS process; if this lasts, see the agent's log, \
                    and let the host's firewall accept traffic on lo";
 
-/// Starts the cluster DNS, or ends what an agent left running before it was turned off.
+/// Starts the cluster DNS if it is enabled. Otherwise stops the DNS process that an earlier run of the agent may have left running.
 pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
     let config = &shared.network.config;
     if config.dns && !config.cluster_dns.is_empty() {
@@ -59,8 +59,8 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
     serve(true).await
 }
 
-/// Returns the host ports that redirect queries to the cluster DNS if another program has its port, as a DNS server for the local network
-/// does.
+/// Returns the host port rules that redirect DNS queries to the port on which the cluster DNS really listens. They are needed if another
+/// program, such as a DNS server for the local network, already uses the standard DNS port.
 fn redirects(dns: &Supervisor) -> Vec<HostPort> {
     let all = dns.ports().flat_map(|(address, (udp, tcp))| {
         [(address, Protocol::Udp, udp), (address, Protocol::Tcp, tcp)]

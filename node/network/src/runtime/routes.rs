@@ -27,8 +27,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs the task that keeps routes to other nodes. It also runs beside another CNI provider, to remove what an earlier backend has
-    /// left.
+    /// Runs the task that maintains the routes to other nodes. The task also runs when another CNI provider is used, to remove what an
+    /// earlier network backend has left behind.
     pub(super) async fn routes(self: Arc<Self>) -> TaskResult {
         let outputs = Outputs {
             check: self.check("routes", KERNEL_FIX),

@@ -9,8 +9,8 @@ use super::{KERNEL_FIX, Shared, TaskResult, supervise};
 use crate::config::Backend;
 use crate::proxy::{self, ProxyConfig, ProxyInputs};
 
-/// Starts the service proxy's tasks. With the proxy turned off, its rules are still kept without Services, because they include the host
-/// ports.
+/// Starts the service proxy's tasks. If the proxy is disabled, the task that maintains its rules still runs, but without Services, because
+/// the rules also implement host ports.
 pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
     let config = &shared.network.config;
     if config.cluster_dns.is_empty() {

@@ -1,6 +1,6 @@
-//! Watches Services and EndpointSlices over the API and keeps the one state that proxy and DNS share.
+//! Watches Services and EndpointSlices through the API, and keeps them in a single cache that the service proxy and the cluster DNS share.
 //!
-//! It must not know what is done with the state.
+//! This module must not depend on how the cached state is used.
 
 mod offline;
 
@@ -22,7 +22,7 @@ use super::state::ServiceState;
 /// The number of changed Services above which all Services count as changed.
 const MAX_CHANGED: usize = 10_000;
 
-/// The maximum number of change triggers that are kept for the latency metric. Further triggers are not measured.
+/// The maximum number of EndpointSlice trigger times that are kept for the latency metric. The latency of further changes is not measured.
 const MAX_TRIGGERS: usize = 1000;
 
 /// The time of the pod or Service change that caused an EndpointSlice to be written.
@@ -36,7 +36,8 @@ pub(crate) struct Trigger {
 #[derive(Debug)]
 pub struct ServiceCache {
     state: RwLock<ServiceState>,
-    /// The state from the masters, which is set aside while `state` has the endpoints that the node computes itself.
+    /// The last state from the masters, which is kept here during an outage while `state` has the endpoints that the node computes itself.
+    /// It is `None` at other times.
     masters: Mutex<Option<ServiceState>>,
     progress: watch::Sender<Progress>,
     /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
@@ -53,12 +54,14 @@ pub struct Progress {
     slices_listed: bool,
     /// Whether the state was restored from the checkpoint during an outage.
     restored: bool,
-    /// Whether the node has changed endpoints, so that the rules which the previous run left in the kernel are wrong.
+    /// Whether the node, during an outage of the masters, has replaced some of their endpoints with endpoints that it computed itself. The
+    /// rules that the previous run of the agent left in the kernel are then wrong.
     corrected: bool,
 }
 
 impl Progress {
-    /// Returns whether the proxy and DNS must use the cached state. Until then, what the previous run has left may be newer.
+    /// Returns whether the cache is current enough that the proxy and DNS must use it. Until it is, the state that the agent's previous run
+    /// left behind, such as its kernel rules, may be newer than the cache.
     pub fn synced(self) -> bool {
         self.is_listed() || self.corrected
     }
@@ -104,7 +107,8 @@ impl ServiceCache {
         self.state.read()
     }
 
-    /// Returns whether the proxy and DNS must use the cached state; see [`Progress::synced`].
+    /// Returns whether the cached state is up to date enough that the proxy and DNS must use it instead of what the agent's previous run
+    /// has left. See [`Progress::synced`].
     pub fn synced(&self) -> bool {
         self.progress.borrow().synced()
     }
@@ -113,7 +117,8 @@ impl ServiceCache {
         self.progress.subscribe()
     }
 
-    /// The Services that changed, or whose slices did, since the last call; `None` if any may have. For one reader: the proxy.
+    /// Returns the keys of the Services that have changed, or whose EndpointSlices have changed, since the last call. Returns `None` if any
+    /// Service may have changed. Each call resets the set, so only the proxy may call this.
     pub(crate) fn take_changed(&self) -> Option<BTreeSet<Key>> {
         self.changed.lock().replace(BTreeSet::new())
     }
@@ -123,8 +128,9 @@ impl ServiceCache {
         std::mem::take(&mut self.triggers.lock())
     }
 
-    /// Applies a change to one object, and marks its Service as changed, both before and after: a slice may move from one Service to
-    /// another.
+    /// Applies `change` to the cached state for one Service or EndpointSlice, and returns whether anything changed. It marks both the
+    /// Service that the object belonged to before and the one that it belongs to now as changed, because a slice may move from one Service
+    /// to another.
     fn update<F: Watched>(
         &self,
         object: &F::Object,

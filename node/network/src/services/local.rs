@@ -1,6 +1,6 @@
-//! The endpoints of this node's pods, computed by the node itself while no master updates the EndpointSlices. Pure.
+//! Computes the endpoints of this node's pods on the node itself, for use while no master updates the EndpointSlices. It does no I/O.
 //!
-//! Upstream: `staging/src/k8s.io/endpointslice/utils.go`, which the controller uses.
+//! Upstream: `staging/src/k8s.io/endpointslice/utils.go`, which the EndpointSlice controller uses.
 
 #[cfg(test)]
 mod tests;
@@ -78,17 +78,19 @@ impl TargetPort {
     }
 }
 
-/// The pods of this node, as the agent sees them.
+/// This node's pods as the agent sees them, for use as the local endpoints of Services.
 pub struct LocalEndpoints<'a> {
     pub node_name: &'a str,
     /// This node's pods, with their current addresses and readiness.
     pub pods: &'a [Arc<Pod>],
-    /// Whether every Service acts as with `trafficDistribution: PreferSameNode`, because other nodes may be unreachable too.
+    /// Whether every Service prefers this node's endpoints, as with `trafficDistribution: PreferSameNode`. This is useful while the masters
+    /// are unreachable, because other nodes may then be unreachable too.
     pub are_preferred: bool,
 }
 
 impl LocalEndpoints<'_> {
-    /// Returns the masters' state, with the endpoints corrected for each Service in which it is wrong about this node.
+    /// Returns a snapshot of the Service state that the masters last sent. For each Service whose endpoints on this node are outdated in
+    /// that state, they are replaced with those that the node has computed itself.
     pub(super) fn applied_to(&self, masters: &ServiceState) -> Snapshot {
         let (mut corrected, mut slices) = (BTreeSet::new(), Vec::new());
         for service in masters.services() {

@@ -1,6 +1,7 @@
-//! Services and EndpointSlices reduced to what proxy and DNS need.
+//! Services and EndpointSlices, reduced to what the service proxy and the cluster DNS need.
 //!
-//! They are stored in a checkpoint: a new field needs a default. Pure. It must not know where the objects come from.
+//! These types are stored in a checkpoint, so a new field needs a default. This module does no I/O, and must not depend on where the
+//! objects come from.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,8 +34,8 @@ struct Condition {
 }
 
 impl ServiceStatus {
-    /// Returns whether the built-in load balancer serves the Service in the way that `reason` names, according to the condition
-    /// `xebec.io/LoadBalancer`.
+    /// Returns whether the Service's condition `xebec.io/LoadBalancer` is true and has this `reason`. The reason says at which kind of
+    /// address the built-in load balancer serves the Service.
     fn is_served_at(&self, reason: &str) -> bool {
         self.conditions.iter().flatten().any(|c| {
             c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason
@@ -80,7 +81,7 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 pub enum Protocol {
     /// TCP
     Tcp,
-    /// UDP
+    /// The UDP protocol.
     Udp,
     /// SCTP
     Sctp,
@@ -141,7 +142,7 @@ pub struct ServiceInfo {
     /// just added to the spec may belong to another Service.
     #[serde(default)]
     pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
-    /// Whether each node serves the granted ports at its own address, even if the status does not list that address.
+    /// Whether each node serves the ports in `granted_ports` at its own address, even if the Service's status does not list that address.
     #[serde(default)]
     pub at_node_addresses: bool,
     #[serde(default)]
@@ -181,7 +182,7 @@ pub struct Endpoint {
     pub for_zones: Vec<String>,
 }
 
-/// A port of a slice; its name is the one of the service port.
+/// A port of an EndpointSlice. Its name is the name of the corresponding Service port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlicePort {
     pub name: String,

@@ -1,6 +1,6 @@
-//! All Services and slices, indexed by what proxy and DNS look for.
+//! The state of all Services and EndpointSlices, with indexes for the lookups of the service proxy and the cluster DNS.
 //!
-//! Pure: reduced objects in, state out.
+//! It does no I/O: callers pass in the objects, already reduced to the fields that are needed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -23,7 +23,8 @@ pub struct ServiceState {
     by_endpoint: Index<IpAddr>,
 }
 
-/// The state at one moment, without its indexes. It shares the objects, so it is cheap to make and to compare.
+/// A snapshot of all Services and EndpointSlices, without the lookup indexes. It shares the objects with the live state, so it is cheap to
+/// create and to compare.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     services: Vec<Arc<ServiceInfo>>,
@@ -67,7 +68,8 @@ impl Snapshot {
         self
     }
 
-    /// Fills in the Services or slices from `saved`, for whichever kind has not been listed.
+    /// Returns this snapshot with its Services taken from `saved` unless `has_services` is set, and its EndpointSlices taken from `saved`
+    /// unless `has_slices` is set. The flags say which kinds have been listed from the API.
     pub(super) fn or(mut self, saved: Snapshot, has_services: bool, has_slices: bool) -> Snapshot {
         if !has_services {
             self.services = saved.services;
@@ -87,7 +89,7 @@ impl Snapshot {
     }
 }
 
-/// The objects that are new or changed, and the keys of those that are gone.
+/// Compares two lists of objects. Returns the objects that are new or changed in `new`, and the keys of the objects that are only in `old`.
 fn difference<T: Eq>(
     old: &[Arc<T>],
     new: &[Arc<T>],
@@ -162,7 +164,7 @@ impl ServiceState {
         self.by_cluster_ip.get(&address)
     }
 
-    /// The Services that have an address among their endpoints.
+    /// Returns the Services that have `address` among their endpoints.
     pub(crate) fn services_of_endpoint(
         &self,
         address: IpAddr,
@@ -232,7 +234,7 @@ impl ServiceState {
         true
     }
 
-    /// The keys of all Services, to see after a new list which ones are gone.
+    /// Returns the keys of all Services. After a relist, the caller uses them to find the Services that were deleted.
     pub(crate) fn service_keys(&self) -> Vec<Key> {
         self.services.keys().cloned().collect()
     }
@@ -243,8 +245,8 @@ impl ServiceState {
     }
 }
 
-/// An index of EndpointSlices. The values are sorted lists and not sets, because nearly all have one slice and a `BTreeSet` allocates space
-/// for eleven.
+/// An index of EndpointSlices. The values are sorted lists and not sets, because nearly all of them hold one slice, and a `BTreeSet`
+/// allocates space for at least eleven elements.
 type Index<K> = HashMap<K, Vec<Arc<SliceInfo>>>;
 
 fn position(slices: &[Arc<SliceInfo>], slice: &SliceInfo) -> Result<usize, usize> {

@@ -46,7 +46,7 @@ fn list(value: &str) -> (u16, Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watcher_gets_the_last_stored_event_offline_and_then_the_state_of_the_masters() {
+async fn watcher_gets_the_stored_object_while_offline_and_the_current_one_after_reconnecting() {
     for (kind, last) in [("MODIFIED", "second"), ("DELETED", "")] {
         let event = json!({"type": kind, "object": map("second")});
         let (client, offline) = node(vec![list("first"), (200, event), list("third")]);
@@ -75,7 +75,7 @@ async fn watcher_gets_the_last_stored_event_offline_and_then_the_state_of_the_ma
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_keeps_the_stored_object_and_an_unknown_object_is_not_reported_missing() {
+async fn offline_client_serves_saved_object_after_an_error_and_waits_for_an_object_it_never_read() {
     let error = |code: u16| (code, failure(code.try_into().unwrap(), "NotFound"));
     let (client, offline) = node(vec![(200, map("first")), error(503), error(404)]);
     let maps = Api::<ConfigMap>::default_namespaced(client);
@@ -97,7 +97,7 @@ async fn error_keeps_the_stored_object_and_an_unknown_object_is_not_reported_mis
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_is_replayed_only_for_its_pod_and_audience() {
+async fn offline_node_reuses_a_saved_token_only_for_the_same_pod_and_audience() {
     let issued = json!({"spec": {"expirationSeconds": 3600}, "status": {"token": "secret"}});
     let (client, offline) = node(vec![(201, issued)]);
     let accounts = Api::<ServiceAccount>::default_namespaced(client);
@@ -125,7 +125,7 @@ async fn a_token_is_replayed_only_for_its_pod_and_audience() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_list_of_trust_bundles_is_replayed_with_the_changes_that_were_watched() {
+async fn offline_list_of_trust_bundles_includes_the_changes_that_were_watched_while_online() {
     let bundle = |name: &str| json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {"trustBundle": ""}});
     for (kind, name, expected) in [
         ("ADDED", "c", "abc"),

@@ -1,5 +1,5 @@
-//! Runs the admission checks against the current state of the node, and ends the pods that a critical pod preempts. The only part
-//! of admission with effects.
+//! Runs the admission checks against the current state of the node, and terminates the pods that a critical pod preempts. It is the only
+//! part of pod admission that has side effects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Checks whether a pod fits on the node beside the others: resources, node affinity, ports, taints. Pure.
+//! Checks whether a pod fits on the node together with the other pods, by its resources, node affinity, host ports and tolerated taints. It
+//! does no I/O.
 //!
 //! Upstream: `pkg/kubelet/lifecycle/predicate.go`.
 

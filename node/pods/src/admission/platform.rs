@@ -1,4 +1,4 @@
-//! Admission checks of the features that a pod needs from the operating system and the runtime. Pure.
+//! Admission checks of the features that a pod needs from the operating system and the runtime. They do no I/O.
 //!
 //! Upstream: `pkg/kubelet/lifecycle/predicate.go`, `pkg/kubelet/lifecycle/handlers.go`.
 

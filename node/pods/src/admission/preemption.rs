@@ -1,6 +1,7 @@
-//! Chooses the pods to preempt for a critical pod that does not fit. Pure.
+//! Chooses the pods to preempt for a critical pod that does not fit on the node. It does no I/O.
 //!
-//! It takes as few Guaranteed pods as possible, then as few Burstable, then as few BestEffort; among equally useful pods, the smallest.
+//! It preempts as few Guaranteed pods as possible, then as few Burstable pods, and then as few BestEffort pods. Among pods that help
+//! equally, it chooses the smallest.
 //!
 //! Upstream: `pkg/kubelet/preemption`.
 
@@ -73,8 +74,8 @@ fn without(needs: &Needs, pods: &[&Arc<Pod>]) -> Needs {
     left.filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// Chooses pods greedily until the needs are met, each time the pod that leaves the least missing. Each resource is weighted by the
-/// fraction of its need that remains.
+/// Chooses pods to preempt until they free the resources in `needs`. The choice is greedy: each step takes the pod that leaves the smallest
+/// shortfall. Each resource's shortfall counts as a fraction of the amount that is still needed of it.
 fn fewest(mut pods: Vec<&Arc<Pod>>, mut needs: Needs) -> Vec<&Arc<Pod>> {
     let mut chosen = Vec::new();
     while !needs.is_empty() {

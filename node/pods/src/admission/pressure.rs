@@ -1,4 +1,5 @@
-//! A node under pressure admits only critical pods. Pure.
+//! The admission check for node pressure: a node under pressure admits only critical pods. Under memory pressure alone, it also admits pods
+//! that are not BestEffort or that tolerate the pressure. This module does no I/O.
 //!
 //! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
 

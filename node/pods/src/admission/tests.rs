@@ -13,7 +13,8 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
 }
 
-/// Checks the admission result of `pod` on a node with two processors, 1000 bytes of memory and one other pod.
+/// Checks that admitting `pod` gives the result `expect` on a node with two processors, 1000 bytes of memory and one other pod. `node`
+/// holds additional fields of the Node. `features` says whether the node supports AppArmor and `supplementalGroupsPolicy`.
 #[track_caller]
 fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
     let mut all = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}});
@@ -126,7 +127,7 @@ fn admission_checks_node_affinity_host_ports_and_taints() {
 }
 
 #[test]
-fn admission_checks_taints_and_node_pressure() {
+fn admission_rejects_pods_for_untolerated_no_execute_taints_and_for_node_pressure() {
     let taints = "TaintToleration: Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
     let tainted =
         |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});

@@ -1,7 +1,7 @@
-//! Pods that an earlier run of the agent has left. They are restored from their checkpoints until the API responds, and cleaned up if the
-//! API does not have them.
+//! Handles the pods that an earlier run of the agent left on the node. They are restored from their checkpoints until the API server
+//! responds, and are then cleaned up if the API server does not have them.
 //!
-//! Upstream: `HandlePodCleanups` in `pkg/kubelet/kubelet_pods.go`. The kubelet restores nothing.
+//! Upstream: `HandlePodCleanups` in `pkg/kubelet/kubelet_pods.go`. The kubelet does not restore pods from checkpoints.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use super::Pods;
 use crate::pod::{Desired, checkpoint};
 
 impl Pods {
-    /// Starts workers for the API's pods that still run, so that they can be evicted, fenced and shut down without a master.
-    /// Returns the static pods that have a checkpoint.
+    /// Starts a worker for each checkpointed, non-static pod that is still running, so that it can be evicted, fenced and shut down while
+    /// no master is reachable. Returns the static pods that have a checkpoint.
     pub async fn restore(&self) -> Vec<Pod> {
         let volumes = &self.deps.volumes;
         let saved = volumes.known_pods().into_iter();

@@ -1,7 +1,7 @@
-//! Finds the deleted pods that a new pod must not run beside: those with its name, or with one of its claims.
+//! Finds the deleted pods that must have stopped before a new pod may run: those with the same name, and those that use one of its claims.
 //!
-//! Once a pod's object is gone, its controller believes that it has stopped. The kubelet makes that nearly true by killing such a pod
-//! within seconds. The agent may give it its hooks and its grace period, so the successor waits (docs/adr/0135).
+//! Once a pod's object is gone, its controller assumes that the pod has stopped. The kubelet makes that nearly true by killing such a pod
+//! within seconds. This agent may still run the pod's hooks and grant it its grace period, so the new pod has to wait (docs/adr/0135).
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use super::Handle;
 use crate::planted::Fault;
 use crate::pod::Predecessor;
 
-/// Returns the deleted pods that `pod` must wait for. The list is complete, because deletions are applied before the pods that were created
-/// after them.
+/// Returns the deleted pods that `pod` must wait for, because they have its name or share a claim with it. The list is complete, because
+/// deletions are applied before the pods that were created after them.
 pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecessor> {
     if Fault::IgnoredPredecessor.is_planted() {
         return Vec::new();

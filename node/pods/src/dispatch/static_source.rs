@@ -19,7 +19,7 @@ pub struct StaticPod {
     pub pod: Arc<Pod>,
     /// Whether the pod's manifest was removed or has changed.
     pub gone: bool,
-    /// Whether all of the pod has stopped running.
+    /// Whether the pod has stopped completely, so that no part of it still runs.
     pub stopped: bool,
 }
 
@@ -46,8 +46,8 @@ impl Pods {
         self.mirrors.subscribe()
     }
 
-    /// Ends the static pods that are not `wanted`, and starts those that are, each once its predecessor of the same name has ended.
-    /// Returns the pods that admission rejects; they get no worker, and may be wanted again.
+    /// Stops the static pods that are not in `wanted`, and starts those that are. A pod starts only after an earlier static pod of the same
+    /// name has ended. Returns the pods that admission rejects. They get no worker, and a later call may pass them again.
     pub(crate) async fn set_static(&self, wanted: &[Arc<Pod>]) -> Vec<(Arc<Pod>, Rejection)> {
         for handle in self.handles.lock().values() {
             handle.desired.send_if_modified(|desired| {

@@ -33,8 +33,9 @@ impl Pods {
         active.map(Handle::with_local_status).collect()
     }
 
-    /// Lets the stored pods restart and probe their containers, unless a master has listed the pods. Pods whose sandbox was not running at
-    /// the agent's start, as after a reboot, start only if `start_stopped` is set.
+    /// Lets the `pods` that the node has stored for offline use restart and probe their containers. It does nothing if the node has already
+    /// received the list of its pods from a master. Pods whose sandbox was not running when the agent started, as after a reboot, start
+    /// only if `start_stopped` is set.
     pub async fn start_stored(&self, pods: Vec<Pod>, start_stopped: bool) {
         let _listing = self.listing.lock().await;
         if self.is_synced() {

@@ -1,4 +1,4 @@
-//! containerd's own event service, as far as it reports containers that ended.
+//! A client of containerd's own event service, which is used only for events about containers that have exited.
 
 use futures::{Stream, StreamExt};
 use prost::Message;

@@ -1,4 +1,4 @@
-//! A container's images: its own, and those that it has as volumes.
+//! Pulls the images that a container needs: the image that it runs, and the images that it mounts as volumes.
 
 use async_trait::async_trait;
 use features::KubernetesVersion;
@@ -32,7 +32,8 @@ impl ServiceAccounts for HostLauncher {
     }
 }
 
-/// Whether missing pull Secrets get an Event only after a failed pull, and not at each start of a container.
+/// Returns whether the Event about missing image pull Secrets is recorded only after a failed pull, as it is since Kubernetes 1.37.
+/// Otherwise it is recorded at each start of a container.
 fn warns_after_failed_pulls() -> bool {
     features::current().version() >= KubernetesVersion::V1_37
 }

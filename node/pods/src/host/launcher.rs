@@ -281,7 +281,8 @@ fn log_directory(pod: &Pod) -> String {
     logs::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod))
 }
 
-/// Returns an error unless the runtime handler supports user namespaces. Without its own ids, the pod would run as the node's root.
+/// Returns an error unless the runtime handler supports user namespaces. Without a user namespace, root in the pod would be root on the
+/// node.
 fn check_user_namespaces(
     handler: &str,
     features: Option<HandlerFeatures>,

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::containerd_events;
 use crate::interfaces::{Runtime, Trigger};
 
-/// How often a runtime without events is listed.
+/// How often the containers are listed from a container runtime that sends no events.
 const LIST_PERIOD: Duration = Duration::from_secs(1);
 /// The most events that one relist handles.
 const MAX_EVENTS_PER_RELIST: usize = 256;

@@ -19,7 +19,7 @@ pub struct HostVolumes {
     pub sources: SourceCache,
     /// The user id ranges of pods. A pod keeps its range as long as its files exist.
     pub user_ids: UserIds,
-    /// The node's part of the downward API.
+    /// The node's fields that pods can read through the downward API.
     pub node_fields: NodeFields,
 }
 

@@ -16,7 +16,7 @@ use node_volumes::Mounted;
 use crate::kuberuntime::user_ids;
 use crate::observed::{self, Sandbox};
 
-/// The delay before a container that could not be created is tried again, as the kubelet's.
+/// The delay before retrying to create a container after a failure. It is the same as in the kubelet.
 const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Prepares the runtime's requests for sandboxes and containers, and their files on the host.
@@ -59,11 +59,11 @@ pub struct Launch<'a> {
     pub pod_ips: Vec<String>,
     pub isolation: Isolation,
     pub mounted: Arc<Mounted>,
-    /// The container whose processes an ephemeral container sees.
+    /// For an ephemeral container, the id of the target container whose PID namespace it shares.
     pub target_id: Option<String>,
 }
 
-/// The images of a container.
+/// The pulled images that a container needs: its own image and those of its image volumes.
 #[derive(Default)]
 pub struct Pulled {
     pub image: cri::Image,

@@ -1,4 +1,4 @@
-//! A container in CRI's terms. Pure: environment, mounts and image are handed in.
+//! Translates a container's spec into its CRI configuration. It does no I/O: the environment, mounts and image are passed in.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 
@@ -19,12 +19,12 @@ const SECCOMP_ROOT: &str = "/var/lib/kubelet/seccomp";
 /// The default path at which a container may write its termination message.
 const DEFAULT_TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// The inputs of a container's configuration besides its spec.
+/// The data that is needed to build a container's CRI configuration, in addition to the container's spec.
 #[derive(Debug, Clone, Default)]
 pub struct Inputs {
     /// The image's id on this node.
     pub(crate) image_ref: String,
-    /// The environment, in order.
+    /// The container's environment variables as names and values, in order.
     pub(crate) environment: Vec<(String, String)>,
     pub mounts: Vec<cri::Mount>,
     pub devices: Vec<cri::Device>,

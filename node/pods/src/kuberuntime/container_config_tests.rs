@@ -13,7 +13,7 @@ fn build(container: Value, inputs: Inputs) -> Result<cri::ContainerConfig, NonRo
 }
 
 #[test]
-fn command_security_context_and_resources_reach_the_runtime() {
+fn a_containers_command_and_security_context_and_resources_are_passed_to_the_runtime() {
     let inputs = Inputs {
         environment: vec![("A".into(), "1".into())],
         kernel: Kernel {

@@ -1,4 +1,5 @@
-//! A container's resources as cgroup settings. Pure except for [`Kernel::read`] and the CPU manager's current choice.
+//! Converts a container's resource requests and limits to cgroup settings. Only [`Kernel::read`] does I/O, and the only other state that is
+//! read is the CPU manager's current assignment.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
@@ -19,7 +20,7 @@ const NO_QUOTA: i64 = -1;
 /// The properties of the machine that decide how resources are passed to the runtime.
 #[derive(Debug, Clone, Default)]
 pub struct Kernel {
-    /// All of the machine's memory.
+    /// The machine's total memory, in bytes.
     pub memory_bytes: i64,
     /// Whether this process may lower an OOM score, which needs `CAP_SYS_RESOURCE`.
     pub(crate) may_lower_oom_score: bool,

@@ -1,5 +1,5 @@
-//! A container's environment: services, ConfigMaps, Secrets, the downward API, files in volumes, `$(VAR)` references. Pure except for those
-//! files: what else it refers to is handed in.
+//! Builds a container's environment from Services, ConfigMaps, Secrets, the downward API, files in volumes and `$(VAR)` references. Its
+//! only I/O is reading those files. The caller passes in all other sources.
 //!
 //! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
@@ -43,14 +43,15 @@ pub enum EnvError {
     File(#[from] file::EnvFileError),
 }
 
-/// Names and values in the order of their first definition; a later value replaces an earlier one.
+/// Environment variables by name, in the order of their first definition. A later definition replaces the value of an earlier one.
 type Variables = IndexMap<String, String>;
 
 fn set(variables: &mut Variables, name: &str, value: String) {
     variables.insert(name.into(), value);
 }
 
-/// The maximum total size of a pod's environments. Its containers get equal shares, since the runtime keeps each environment in memory.
+/// The maximum total size, in bytes, of the environment variables of all of a pod's containers. Each container gets an equal share. The
+/// limit is needed because the runtime keeps each container's environment in memory.
 const MAX_POD_BYTES: usize = 60 << 20;
 
 /// The remaining size budget of a container's environment and arguments, in bytes. It is needed because a small spec can expand to
@@ -68,7 +69,7 @@ impl Size {
     }
 }
 
-/// The whole environment of a container.
+/// Returns all environment variables of a container, as pairs of name and value.
 pub(crate) fn environment(
     pod: &Pod,
     container: &Container,
@@ -210,7 +211,7 @@ fn from_source(
     Err(EnvError::UnsupportedSource(variable.name.clone()))
 }
 
-/// Docker-links style variables of the services that the pod may see.
+/// Returns the environment variables, in the style of Docker links, for the Services that the pod may see.
 fn service_variables(pod: &Pod, sources: &Sources) -> Variables {
     let links = pod
         .spec

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::kuberuntime::container_config::NonRootError;
 use crate::kuberuntime::env::EnvError;
 
-/// The message of a `CreateContainerConfigError`.
+/// An error in building a container's configuration. Its text becomes the message of a `CreateContainerConfigError`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     #[error("unable to find target container {0}")]

@@ -1,4 +1,4 @@
-//! `$(VAR)` references in commands, arguments and environment, as Kubernetes defines them. Pure.
+//! Expands `$(VAR)` references in a container's command, arguments and environment variables, as Kubernetes defines them. It does no I/O.
 //!
 //! Upstream: `third_party/forked/golang/expansion`.
 
@@ -33,7 +33,8 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     out
 }
 
-/// Expands with the literal values in the container's spec, as for exec probes. A variable with `valueFrom` is empty.
+/// Expands the `$(VAR)` references in `text` with the literal values of the container's environment variables, as is done for exec probes.
+/// A variable with `valueFrom` expands to an empty string.
 pub(crate) fn expand_static(text: &str, container: &Container) -> String {
     expand(text, |name| {
         let variable = container.env.iter().flatten().rfind(|v| v.name == name)?;

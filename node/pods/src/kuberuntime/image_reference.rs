@@ -1,4 +1,4 @@
-//! Validates an image reference, by the grammar of `distribution/reference` that the kubelet checks. Pure.
+//! Validates an image reference against the grammar of `distribution/reference`, as the kubelet does. It does no I/O.
 
 use std::sync::LazyLock;
 
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_names_are_validated_as_by_the_kubelet() {
+    fn image_names_are_validated_by_the_same_rules_as_in_the_kubelet() {
         let hex = "ab".repeat(32);
         for (image, verdict) in [
             ("busybox", Ok(())),

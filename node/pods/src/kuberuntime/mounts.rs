@@ -27,7 +27,7 @@ pub(crate) struct Mounts<'a> {
     /// The pod's directory on the node.
     pub(crate) pod_dir: PathBuf,
     pub(crate) mounted: &'a Mounted,
-    /// The images that the container has as volumes.
+    /// The images that the container mounts as image volumes.
     pub(crate) images: &'a Images,
     pub(crate) environment: &'a [(String, String)],
     pub(crate) pod_ips: &'a [String],
@@ -39,7 +39,8 @@ pub(crate) struct Mounts<'a> {
     pub(crate) users: &'a cri::UserNamespace,
 }
 
-/// Whether the mount and all mounts below it are to be read-only (KEP-3857).
+/// Returns whether the mount and all mounts below it must be read-only (KEP-3857). `features` says whether the runtime supports recursive
+/// read-only mounts.
 pub(crate) fn is_recursive_read_only(
     mount: &VolumeMount,
     features: bool,
@@ -93,7 +94,7 @@ fn by_runtime(
     })
 }
 
-/// The devices that the container has as volumes.
+/// Returns the CRI devices for the raw block volumes in the container's `volumeDevices`.
 pub(crate) fn devices(
     container: &Container,
     mounted: &Mounted,
@@ -140,8 +141,8 @@ impl Mounts<'_> {
         Ok(mounts)
     }
 
-    /// Creates the mount points for mounts that are nested in volumes with API content. `mounts` are those of the container's volumes, in
-    /// their order.
+    /// Creates the mount points for mounts that are nested inside ConfigMap, Secret, downward API or projected volumes. `mounts` has the
+    /// CRI mount for each of the container's `volumeMounts`, in the same order.
     fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), VolumeMountError> {
         let volumes = spec::volumes(self.pod);
         for (volume_mount, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {

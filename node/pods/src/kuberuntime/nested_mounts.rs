@@ -1,13 +1,13 @@
-//! Mount points inside a read-only volume, which the runtime cannot make: `/etc/app/keys` in the ConfigMap at `/etc/app`. The
-//! counterpart of upstream's `MakeNestedMountpoints`.
+//! Creates the mount points inside a read-only volume, which the runtime cannot create itself. An example is `/etc/app/keys` inside a
+//! ConfigMap that is mounted at `/etc/app`. This is the counterpart of upstream's `MakeNestedMountpoints`.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_cri::v1 as cri;
 
-/// Makes the mount points that the container's `mounts` need in the volume of `outer`, which is one of them. No container may be able
-/// to write to that volume: links in it are followed.
+/// Creates, in the volume of the mount `outer`, the mount points for those of the container's `mounts` that are nested in it. `outer` is
+/// itself one of `mounts`. The volume must not be writable by any container, because symbolic links in it are followed.
 pub(super) fn make_mount_points(outer: &cri::Mount, mounts: &[cri::Mount]) -> io::Result<()> {
     for (inner, below) in directly_inside(outer, mounts) {
         let point = Path::new(&outer.host_path).join(below);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_mounts_get_mount_points_of_their_type_only_inside_the_volume() {
+    fn nested_mounts_get_a_file_or_directory_as_mount_point_and_only_inside_the_outer_volume() {
         let directory = tempfile::tempdir().unwrap();
         let (volume, file) = (directory.path().join("v"), directory.path().join("file"));
         std::fs::create_dir(&volume).unwrap();

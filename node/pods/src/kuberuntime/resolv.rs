@@ -1,4 +1,5 @@
-//! A pod's DNS configuration and hostname by its policies. Pure: the node's own `resolv.conf` is handed in as text.
+//! Computes a pod's DNS configuration and hostname from its spec and DNS policy. It does no I/O: the node's own `resolv.conf` is passed in
+//! as text.
 //!
 //! Upstream: `pkg/kubelet/network/dns`.
 
@@ -159,7 +160,7 @@ pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
     (name, domain)
 }
 
-/// The hostname of the pod's sandbox; empty on the node's network, where it has the node's.
+/// Returns the hostname to set in the pod's sandbox. Returns an empty string for a `hostNetwork` pod, which uses the node's hostname.
 pub(crate) fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
     let as_fqdn = pod.spec.as_ref().and_then(|s| s.set_hostname_as_fqdn) == Some(true);
     match hostname(pod, cluster_domain) {
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn policies() {
+    fn dns_config_follows_the_dns_policy_of_the_pod() {
         let host = "nameserver 9.9.9.9\nsearch lan\noptions edns0\n".to_string();
         let dns = ClusterDns {
             servers: vec!["10.43.0.10".into(), "fd43::a".into()],
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn host_resolv_conf_is_normalized_and_limited() {
+    fn search_domains_and_options_from_the_hosts_resolv_conf_are_normalized_and_limited() {
         let options = serde_json::json!([{"name": "edns0", "value": ""}]);
         let pod = serde_json::json!({"spec": {"dnsPolicy": "Default", "dnsConfig": {"options": options}}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");

@@ -1,4 +1,4 @@
-//! A pod's sandbox in CRI's terms. Pure.
+//! Builds the CRI configuration of a pod's sandbox. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`.
 
@@ -100,7 +100,8 @@ pub(crate) fn namespaces(pod: &Pod, users: &cri::UserNamespace) -> cri::Namespac
     }
 }
 
-/// A seccomp profile in CRI's terms; none means unconfined, as in Kubernetes.
+/// Converts a seccomp profile to its CRI form. As in Kubernetes, a missing profile means unconfined. `profile_root` is the directory of
+/// `Localhost` profiles.
 pub(crate) fn seccomp(
     profile: Option<&SeccompProfile>,
     profile_root: &str,

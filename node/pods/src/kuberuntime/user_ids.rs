@@ -43,7 +43,7 @@ impl Mappings {
         }
     }
 
-    /// Returns the first host id of the range, or `None` if this agent cannot have written these mappings.
+    /// Returns the first host ID of the mapped range, or `None` if the mappings are not in the form that this agent writes.
     fn first(&self) -> Option<u32> {
         let first = self.uid_mappings.first()?.host_id;
         let good = first >= LENGTH && first.is_multiple_of(LENGTH);
@@ -119,7 +119,8 @@ impl UserIds {
         })
     }
 
-    /// Releases the range of a pod of which nothing is left, so that another pod may get it.
+    /// Releases the user ID range of the pod `uid`, so that another pod may get it. Call it only when nothing of the pod is left on the
+    /// node.
     pub fn release(&self, uid: &str) {
         self.used.lock().remove(uid);
     }

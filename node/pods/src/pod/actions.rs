@@ -1,4 +1,4 @@
-//! The steps that bring a pod from its observed to its desired state: the output of `decide`, the input of the effects.
+//! The actions that bring a pod from its observed to its desired state. `decide` chooses them, and the pod's worker carries them out.
 
 use jiff::Timestamp;
 use k8s_openapi::jiff;
@@ -41,7 +41,7 @@ pub enum Action {
     PostStart { id: String, name: String },
     /// Send changed resources to the runtime.
     Resize,
-    /// Start a container that was started `restart_count` times before; `crashed_at` is when its predecessor ended.
+    /// Start a container that was started `restart_count` times before. `crashed_at` is when its previous instance exited.
     Start {
         name: String,
         restart_count: u32,

@@ -1,4 +1,4 @@
-//! A pod's conditions, with the kubelet's reasons and messages. Pure; the clock is an argument.
+//! Computes a pod's conditions, with the kubelet's reasons and messages. It does no I/O, and takes the current time as an argument.
 //!
 //! Upstream: `pkg/kubelet/status/generate.go`.
 
@@ -56,7 +56,8 @@ impl ConditionState {
     }
 }
 
-/// All conditions of the pod: the node's own, recomputed, and everybody else's as they are.
+/// Returns all conditions of the pod. The conditions that the node owns are recomputed, and those that others have written are kept
+/// unchanged.
 pub fn conditions(
     pod: &Pod,
     observed: &Observed,

@@ -1,4 +1,4 @@
-//! Decides the next actions for a pod's regular containers. Pure.
+//! Decides the next actions for a pod's regular containers. It does no I/O.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};

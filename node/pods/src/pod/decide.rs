@@ -1,7 +1,8 @@
-//! Computes a pod's next actions from its desired and observed state (`computePodActions`). Pure; the clock is an argument.
+//! Computes a pod's next actions from its desired and observed state (`computePodActions`). It does no I/O, and the current time is passed
+//! in.
 //!
-//! It returns the actions that can be taken now. The worker performs them, observes the pod again and repeats, until the result is empty or
-//! only delays starts. A terminating pod is not decided here, since nothing of it is started any more.
+//! It returns the actions that can be taken now. The worker performs them, observes the pod again and repeats, until there are no actions
+//! left except for delayed starts. This module does not handle a terminating pod, since none of its containers is started any more.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
@@ -18,7 +19,8 @@ use super::actions::{Action, KillReason};
 use super::{containers, ephemeral, init, resize, restart_all};
 use crate::observed::{Container, Observed, Sandbox, State};
 
-/// Dead containers kept for each name, for `kubectl logs --previous` and the last state.
+/// The number of dead instances that are kept for each container of a pod. They are needed for `kubectl logs --previous` and for
+/// `lastState` in the container's status.
 const DEAD_CONTAINERS_KEPT: usize = 1;
 
 /// Returns the actions to take now to bring the pod to its desired state.
@@ -121,7 +123,7 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
     any && !init_failed
 }
 
-/// The step that kills a container.
+/// Returns the action that kills `container`.
 pub(super) fn kill(container: &Container, reason: KillReason, message: String) -> Action {
     Action::Kill {
         id: container.id.clone(),
@@ -131,7 +133,7 @@ pub(super) fn kill(container: &Container, reason: KillReason, message: String) -
     }
 }
 
-/// The step that starts a container: now, or later if it has crashed too often.
+/// Returns the action that starts a container: an immediate start, or a wait if the container is in crash loop backoff.
 pub(super) fn start(pod: &Pod, container: &Spec, observed: &Observed, now: Timestamp) -> Action {
     let name = container.name.clone();
     let last = observed.latest(&name);

@@ -285,7 +285,7 @@ fn replaced_container_restarts_at_once_even_after_exit_code_0() {
 
 /// Checks the actions of a restart of all containers. Each observed container is written as `NAME STATE RESTARTS_OF_ALL`.
 #[test]
-fn one_exit_restarts_all_containers_once() {
+fn exit_that_matches_a_restart_all_containers_rule_restarts_each_container_once() {
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
     let ruled =
         |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
@@ -319,7 +319,7 @@ fn one_exit_restarts_all_containers_once() {
 }
 
 #[test]
-fn a_hung_container_that_exits_with_0_is_restarted() {
+fn container_that_the_agent_interrupted_is_restarted_on_failure_even_after_exit_code_0() {
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
     let mut ended = observed(&["a 0"]);
     ended.intents.interrupted.insert("id-a".into());

@@ -19,7 +19,8 @@ pub struct Desired {
     pub(crate) confirmed: bool,
     /// The node's decision to terminate the pod, whose API object stays.
     pub(crate) termination: Option<Termination>,
-    /// The maximum grace period with which the pod is stopped for a shutdown, without getting a final phase.
+    /// Set when the pod must be stopped for a shutdown without being marked Succeeded or Failed. The value is the maximum grace period for
+    /// that stop.
     pub(crate) suspension: Option<Duration>,
     /// The deleted pods whose containers must end before this pod gets a sandbox.
     pub(crate) predecessors: Vec<Predecessor>,
@@ -72,7 +73,7 @@ impl Desired {
 /// The progress that a pod's worker reports.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Whether all of the pod has stopped, and nothing of it will run again.
+    /// Whether the whole pod has stopped, and none of its containers will run again.
     pub stopped: bool,
     /// Whether the pod is deleted and its containers have ended, even if the runtime fails to stop its sandbox.
     pub(crate) containers_ended: bool,

@@ -90,7 +90,8 @@ impl Worker {
         Killer::new(deps, pod, self.pod_ip(pod), hooks, grace_seconds)
     }
 
-    /// Stops all containers of a sandbox that is replaced, as at the pod's end.
+    /// Stops all containers of a sandbox that is being replaced, in the same way as when the pod terminates. Returns whether all of them
+    /// were stopped.
     async fn empty_sandbox(&mut self, pod: &Pod) -> Result<bool, Interrupted> {
         self.record_interruption(pod);
         let running: Vec<_> = self.observed.running().cloned().collect();
@@ -98,7 +99,8 @@ impl Worker {
         Ok(self.wait(pod, killer.all(&running)).await?.is_empty())
     }
 
-    /// Records that all running containers are killed before their work is done.
+    /// Records, before the pod's running containers are killed, that they are being interrupted and have not finished their work, so that
+    /// they can be restarted later.
     pub(super) fn record_interruption(&mut self, pod: &Pod) {
         let running: Vec<_> = self.observed.running().cloned().collect();
         for container in running {
@@ -106,7 +108,8 @@ impl Worker {
         }
     }
 
-    /// Records that a container will be restarted, before it is killed, because a hung process may well exit with 0 on SIGTERM.
+    /// Records that a container that is about to be killed must be restarted. This is recorded before the kill, because a hung process may
+    /// exit with 0 on SIGTERM and so look as if it had succeeded.
     fn record_kill(&mut self, pod: &Pod, id: &str, name: &str, reason: KillReason) {
         let restarts =
             spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));
@@ -122,7 +125,7 @@ impl Worker {
         }
     }
 
-    /// Removes a dead container and its log; true if it is gone.
+    /// Removes a dead container and its log. Returns whether the removal succeeded.
     pub(super) async fn remove_container(&self, pod: &Pod, id: &str) -> bool {
         let removed = self.deps.runtime.remove_container(id).await;
         let container = self.observed.containers.iter().find(|c| c.id == id);

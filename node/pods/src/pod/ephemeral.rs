@@ -1,5 +1,5 @@
-//! Ephemeral containers (KEP-277, `kubectl debug`): added to a pod that runs, started once, never again, and ignored for the
-//! pod's phase and readiness. Pure.
+//! Decides when to start ephemeral containers (KEP-277, `kubectl debug`). They are added to a running pod, started once and never
+//! restarted, and they do not affect the pod's phase or readiness. This module does no I/O.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;

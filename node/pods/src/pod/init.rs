@@ -1,4 +1,4 @@
-//! Decides the next actions for a pod's init containers, which run one after another while sidecars (KEP-753) keep running. Pure.
+//! Decides the next actions for a pod's init containers, which run one after another while sidecars (KEP-753) keep running. It does no I/O.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
@@ -13,7 +13,7 @@ use crate::observed::{Container, Observed, Sandbox, State};
 /// The progress of a pod's initialization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Ordinary containers have to wait.
+    /// The pod's initialization is not finished, so its regular containers have to wait.
     Pending,
     /// Ordinary containers may run.
     Initialized,

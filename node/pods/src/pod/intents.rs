@@ -1,5 +1,6 @@
-//! Stores a pod's [`Intents`] in its directory, so that an agent that restarts completes what its predecessor began. The kubelet
-//! forgets them. The file is not synced: a missing or damaged one counts as empty, and earlier versions ignore it.
+//! Stores a pod's [`Intents`], the container operations that the agent has begun, in the pod's directory. A restarted agent can then
+//! complete them, whereas the kubelet forgets them. The file is not synced: a missing or damaged one counts as empty, and earlier versions
+//! ignore it.
 
 use std::io;
 use std::path::Path;

@@ -51,7 +51,7 @@ pub(super) struct Killer<'a> {
     pod: &'a Pod,
     pod_ip: String,
     pre_stop_hooks: PreStopHooks,
-    /// The end of the grace period; none for SIGKILL at once.
+    /// The time at which the grace period ends, or `None` if the containers get SIGKILL immediately.
     deadline: watch::Sender<Option<Instant>>,
 }
 
@@ -77,7 +77,7 @@ impl Killer<'_> {
         }
     }
 
-    /// Ends the grace period in `seconds` at the latest. With zero, containers get SIGKILL at once.
+    /// Shortens the grace period so that it ends within `seconds` from now. If `seconds` is zero, the containers get SIGKILL at once.
     pub(super) fn shorten(&self, seconds: i64) {
         let sooner = (seconds > 0).then(|| after(seconds));
         if sooner < *self.deadline.borrow() {
@@ -104,8 +104,8 @@ impl Killer<'_> {
         init.position(|c| c.name == container.name && spec::is_sidecar(c))
     }
 
-    /// Kills a container once those before it in the termination order have ended, and returns the error if that fails. `left` has the
-    /// position of each container that still runs.
+    /// Kills a container once those before it in the termination order have ended, and returns the error if that fails. `left` holds the
+    /// position in the termination order of each container that is still running.
     async fn in_turn(
         &self,
         container: &Container,
@@ -167,8 +167,8 @@ impl Killer<'_> {
         }
     }
 
-    /// Asks the runtime to stop a container. The call is repeated when the grace period is shortened, which is safe since the runtime only
-    /// waits in it.
+    /// Asks the runtime to stop a container. If the grace period is shortened meanwhile, the call is cancelled and repeated. That is safe,
+    /// since the runtime is only waiting for the container to exit.
     async fn stop(&self, id: &str) -> Result<(), tonic::Status> {
         let mut deadline = self.deadline.subscribe();
         loop {

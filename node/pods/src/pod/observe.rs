@@ -14,11 +14,11 @@ use node_core::{labels, spec};
 use crate::interfaces::Dependencies;
 use crate::observed::{Container, Sandbox, State};
 
-/// The exit code of a container that somebody removed while it ran, as the kubelet's.
+/// The exit code that is reported for a container that was removed from the runtime while it was running. It is the same as in the kubelet.
 const REMOVED_EXIT_CODE: i32 = 137;
 /// The longest termination message, in bytes, as the kubelet's.
 const MESSAGE_LIMIT: u64 = 4096;
-/// The longest termination message out of a log, in bytes.
+/// The maximum size in bytes of a termination message that is taken from the container's log.
 const LOG_MESSAGE_LIMIT: usize = 2048;
 /// The most lines of a log in a termination message.
 const LOG_MESSAGE_LINES: usize = 80;
@@ -29,7 +29,7 @@ pub struct Observer {
     uid: String,
     /// Whether the node's primary address is IPv6. A pod's primary address is of the same family.
     ipv6_first: bool,
-    /// Dead containers, by id: they do not change.
+    /// A cache of the containers that have exited, by container id. Their status no longer changes.
     dead: HashMap<String, Container>,
     /// The sandboxes that were seen with an address, by id. The runtime forgets the address when a sandbox stops.
     sandboxes: HashMap<String, Sandbox>,
@@ -146,7 +146,8 @@ impl Observer {
     }
 }
 
-/// The containers that have run according to the pod's status: the runtime may have lost them while no agent ran.
+/// Returns the containers that have run according to the pod's status, by name. The container runtime may have lost them while no agent was
+/// running.
 fn last_reported(pod: &Pod) -> HashMap<String, Container> {
     let status = pod.status.iter().filter(|_| !spec::has_ended(pod));
     let lists = status.flat_map(|s| {

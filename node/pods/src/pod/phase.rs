@@ -1,4 +1,4 @@
-//! A pod's phase out of its containers' statuses, as the kubelet computes it. Pure.
+//! Computes a pod's phase from its containers' statuses, as the kubelet does. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/kubelet_pods.go`.
 

@@ -1,5 +1,5 @@
 //! Decides an in-place resize of a running pod (KEP-1287): which containers are updated in place, which are restarted, and what is
-//! reported. Pure; the submodule `act` applies the decisions.
+//! reported. This module does no I/O; its submodule `act` applies the decisions.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
@@ -25,7 +25,7 @@ use crate::observed::{Container, Observed, Resize};
 
 /// The pod condition that says that the spec's resources are not allocated to the pod yet.
 pub(super) const PENDING: &str = "PodResizePending";
-/// Condition: the pod's new resources are not set for all of its containers yet.
+/// The type of the pod condition that says that a resize has not been applied to all of the pod's containers yet.
 pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// Returns a container's effective requests and limits. Where the container has no limit, the pod-level limit applies.
@@ -52,7 +52,7 @@ fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amoun
     (desired != has || is_unconfirmed).then_some((desired, has))
 }
 
-/// Whether the pod-level resources (KEP-5419) are not those that its cgroup was last given.
+/// Returns whether the pod-level resources (KEP-5419) differ from those that were last applied to the pod's cgroup.
 fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
     let has = observed.resize.actuated.get(POD_LEVEL);
     has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
@@ -154,7 +154,8 @@ fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
     found
 }
 
-/// A change of a memory limit, in bytes; 0 for none.
+/// A change of a memory limit from `before` to `limit`, with the current usage if it is known. All values are in bytes, and a limit of 0
+/// means unlimited.
 struct MemoryLimit {
     limit: i64,
     before: i64,
@@ -214,7 +215,7 @@ fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result
     }
 }
 
-/// The conditions that report a resize; none when there is none.
+/// Returns the pod conditions that report a pending resize and a resize in progress. The list is empty if there is neither.
 pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCondition> {
     let condition = |type_: &str, reason: Option<&str>, message: Option<&str>, generation| {
         let owned = |text: Option<&str>| text.map(str::to_string);
@@ -238,7 +239,7 @@ pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCon
     pending.into_iter().chain(in_progress).collect()
 }
 
-/// The pod's resources as an Event about a resize shows them.
+/// The summary of a pod's resources that is included in the message of an Event about a resize.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Summary<'a> {

@@ -1,8 +1,8 @@
-//! The restart rule `RestartAllContainers` (KEP-5532): a container's exit runs the pod again from its first init container, in the
-//! same sandbox. Pure.
+//! The restart rule `RestartAllContainers` (KEP-5532): when a container exits, the pod runs again from its first init container, in the
+//! same sandbox. This module does no I/O.
 //!
-//! Each container carries the number of such restarts that came before it. One with a lower number than the pod's is killed and
-//! replaced. The kubelet removes the containers instead; here their last states and logs stay, and so does the backoff.
+//! Each container records how many such restarts happened before it was started. A container whose number is lower than the pod's is killed
+//! and replaced. The kubelet removes the containers instead. Here their last states and logs are kept, and so is the backoff.
 //!
 //! Upstream: `ShouldAllContainersRestart` in `pkg/kubelet/container/helpers.go`.
 
@@ -33,12 +33,13 @@ pub(super) fn is_trigger(pod: &Pod, container: &Container) -> bool {
         && spec::container(pod, &container.name).and_then(rule) == Some(ACTION)
 }
 
-/// The newest container of each name, without ephemeral ones.
+/// Returns the newest observed instance of each container in the pod's spec, except for ephemeral containers.
 fn latest<'a>(pod: &'a Pod, observed: &'a Observed) -> impl Iterator<Item = &'a Container> {
     spec::all_containers(pod).filter_map(|c| observed.latest(&c.name))
 }
 
-/// Returns the number of restarts of all the pod's containers, including a restart that is due.
+/// Returns how many times the pod's containers have all been restarted together (`RestartAllContainers`), including such a restart that is
+/// due but has not happened yet.
 pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
     let after = |c: &Container| {
         let is_due = is_trigger(pod, c) && !observed.intents.replaced.contains(&c.id);
@@ -47,7 +48,8 @@ pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
     latest(pod, observed).map(after).max().unwrap_or(0)
 }
 
-/// Returns the actions that kill the containers still running from before the restart, the last container first.
+/// Returns the kill actions for a restart of all of the pod's containers. They kill each container that is still running from before that
+/// restart, the last container first.
 pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
     let is_left = |c: &&Container| {
         observed.is_before_restart(c) && matches!(c.state, State::Running | State::Unknown)
@@ -61,7 +63,8 @@ pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
     kills
 }
 
-/// Returns whether a restart of all containers is due and its first container has not been created yet.
+/// Returns whether the pod is in the middle of a `RestartAllContainers` restart: the restart has been triggered, but none of the new
+/// containers has been created yet.
 pub(super) fn is_restarting(pod: &Pod, observed: &Observed) -> bool {
     observed.pod_restarts > 0 && latest(pod, observed).all(|c| observed.is_before_restart(c))
 }

@@ -1,4 +1,4 @@
-//! Exponential backoff for retrying a step that failed. Pure.
+//! Exponential backoff for retrying a failed operation of a pod worker. It does no I/O.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl Retry {
         }
     }
 
-    /// Returns the time of the next try.
+    /// Schedules the next attempt after the next backoff delay, and returns its time.
     pub(super) fn postpone(&mut self, now: Timestamp) -> Timestamp {
         *self.at.insert(now + self.backoff.next_delay())
     }

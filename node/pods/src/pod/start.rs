@@ -16,7 +16,7 @@ use crate::interfaces::{Launch, Pulled, StartError};
 use crate::kuberuntime::error::ConfigError;
 use crate::observed::{POD_RESTARTS, State};
 
-/// The delay after a container that never started could not be removed.
+/// The retry delay after a failure to remove a container that never started.
 const UNSTARTED_RETRY: SignedDuration = SignedDuration::from_secs(1);
 
 enum NotStarted {
@@ -132,7 +132,7 @@ impl Worker {
         self.create_and_start(&launch, pulled).await
     }
 
-    /// Creates and starts a container in the runtime, and returns its id. No call in here may be cancelled.
+    /// Creates and starts a container in the runtime, and returns its id. None of the calls that this method makes may be cancelled.
     async fn create_and_start(
         &mut self,
         launch: &Launch<'_>,

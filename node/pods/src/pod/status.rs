@@ -1,4 +1,5 @@
-//! Computes a pod's API status from its observed state, with the kubelet's reasons and messages. Pure; the clock is an argument.
+//! Computes a pod's API status from its observed state, with the kubelet's reasons and messages. It does no I/O, and callers pass in the
+//! current time.
 //!
 //! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
@@ -319,7 +320,7 @@ fn volume_mounts(container: &Spec, features: bool) -> Option<Vec<VolumeMountStat
     Some(mounts.iter().map(one).collect())
 }
 
-/// A container's present and last state.
+/// Returns the `state` and the `lastState` for a container's status.
 fn states(
     pod: &Pod,
     container: &Spec,

@@ -277,7 +277,7 @@ fn pod_whose_containers_completed_has_succeeded() {
 }
 
 #[test]
-fn failed_init_fails_the_pod() {
+fn a_failed_init_container_fails_a_pod_with_restart_policy_never() {
     let mut seen = observed(vec![container("i", State::Exited, 2)]);
     seen.sandboxes[0].ready = false;
     check(
@@ -331,7 +331,7 @@ fn status_of(spec: Value, observed: &Observed, previous: &PodStatus) -> PodStatu
 }
 
 #[test]
-fn a_killed_pod_fails_once_it_has_stopped_and_keeps_its_status_without_its_containers() {
+fn an_evicted_pod_fails_once_stopped_and_keeps_that_status_after_its_containers_are_removed() {
     let spec = || json!({"containers": [{"name": "a"}]});
     let mut seen = observed(vec![container("a", State::Running, 0)]);
     let running = status_of(spec(), &seen, &PodStatus::default());
@@ -378,7 +378,7 @@ fn restart_of_all_containers_does_not_end_the_pod() {
 }
 
 #[test]
-fn containers_are_sorted_and_none_waits_in_a_pod_that_has_ended() {
+fn container_statuses_are_sorted_by_name_and_all_terminated_once_the_pod_has_ended() {
     let containers = ["d", "c", "b", "a"].map(|name| json!({"name": name}));
     let pod = json!({"spec": {"hostNetwork": true, "containers": containers}});
     let pod: Pod = serde_json::from_value(pod).expect("a pod");

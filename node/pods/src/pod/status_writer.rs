@@ -21,7 +21,8 @@ use crate::interfaces::Api;
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 /// The maximum backoff after a failed status write.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long the watch may take to show a write of our own.
+/// How long a status update by this writer may take to appear in the watch of the pod. A differing status counts as another writer's only
+/// after this time.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Writes a pod's status without keeping its worker waiting.
@@ -71,14 +72,15 @@ impl StatusWriter {
         });
     }
 
-    /// Returns when the last status is written, or the pod is gone.
+    /// Waits until the last status has been written to the API server, or until the pod no longer exists.
     pub async fn finish(self) {
         drop(self.latest);
         let _ = self.task.await;
     }
 }
 
-/// The containers that are terminated in `now` and were not `before`, with their types as the kubelet's metrics name them.
+/// Returns the terminated state of each container that is terminated in `now` but was not in `before`. Each comes with the container's type
+/// as the kubelet's metrics name it, such as `init_container`.
 fn terminations<'a>(
     before: &PodStatus,
     now: &'a PodStatus,
@@ -109,7 +111,7 @@ struct Task {
     /// The status that the API has, as far as is known.
     written: PodStatus,
     object: watch::Receiver<Option<Arc<Pod>>>,
-    /// The resourceVersion whose status was last taken from `object`.
+    /// The resourceVersion of the Pod in `object` whose status was last copied to `written`.
     response_version: Option<String>,
 }
 
@@ -170,7 +172,7 @@ impl Task {
         })
     }
 
-    /// Switches to the object that the API has now, and returns whether it is a different object.
+    /// Switches this task to the Pod object that the API has now. Returns whether its uid differs from that of the previous object.
     fn follow_object(&mut self) -> bool {
         let object = self.object.borrow().clone();
         let uid = object.as_ref().and_then(|pod| pod.metadata.uid.clone());
@@ -185,7 +187,8 @@ impl Task {
         true
     }
 
-    /// Returns when the API has a different object, or a status other than the written one. A pod that others have ended stays ended.
+    /// Waits until someone else changes the pod in the API, so that it is a different object or its status differs from the one last
+    /// written. If someone else has moved the pod to a terminal phase, the pod stays in that phase.
     async fn changed_by_others(&mut self) {
         while !self.follow_object() {
             if self.other_status().is_some() {
@@ -201,8 +204,8 @@ impl Task {
         }
     }
 
-    /// Returns the API's status with its resourceVersion, if it differs from the written status. Each version counts only once, so that a
-    /// stalled watch does not cause a write every second.
+    /// Returns the pod's resourceVersion and status as the API has them, if that status differs from the one last written. Each
+    /// resourceVersion is acted on only once, so that a stalled watch does not cause a write every second.
     fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
         let pod = self.object.borrow().clone()?;
         let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
@@ -265,7 +268,7 @@ fn list(value: Option<&Value>) -> &[Value] {
         .unwrap_or_default()
 }
 
-/// A condition's type.
+/// Returns the `type` field of a pod condition, or an empty string if it has none.
 fn kind(condition: &Value) -> String {
     let kind = condition.get("type").and_then(Value::as_str);
     kind.unwrap_or_default().to_string()

@@ -1,4 +1,5 @@
-//! Pod termination: containers, sandbox, volumes, last status, and for a deleted pod the object itself.
+//! Terminates a pod: stops its containers and its sandbox, releases its volumes, and reports its final status. If the pod was deleted, it
+//! also removes the API object.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -99,7 +100,8 @@ impl Worker {
         Next::Wait(None)
     }
 
-    /// Stops the pod for a shutdown. Its directory stays, and its restart policy decides what follows.
+    /// Stops the pod's containers and unmounts its volumes for a shutdown of the node. The pod's directory is kept, and its restart policy
+    /// decides whether the containers run again afterwards.
     pub(super) async fn suspend(&mut self, pod: &Arc<Pod>) -> Next {
         if self.wakers.progress.borrow().suspended {
             return Next::Wait(None);
@@ -136,7 +138,7 @@ impl Worker {
         }
     }
 
-    /// Kills all containers, sidecars after the others, and stops the sandboxes; false if something still runs.
+    /// Kills all of the pod's containers, sidecars last, and stops its sandboxes. Returns `false` if anything may still be running.
     async fn stop_all(&mut self, pod: &Arc<Pod>, gone: bool) -> bool {
         if self.kill_retry.pending(self.deps.clock.now()).is_some()
             || !self.refresh_observed().await
@@ -204,7 +206,7 @@ impl Worker {
         }
     }
 
-    /// Returns when to retry killing a pod that could not be stopped.
+    /// Returns the worker's next step after a pod could not be stopped: to wait until the kill is retried.
     fn kill_later(&self) -> Next {
         let now = self.deps.clock.now();
         Next::Wait(Some(self.kill_retry.pending(now).unwrap_or(now + RETRY)))

@@ -1,5 +1,5 @@
-//! Mounts a pod's volumes and keeps their content current, beside the pod's worker. A volume that was mounted stays usable: a
-//! refresh that fails or hangs is only an Event, and delays no kill and no restart.
+//! Mounts a pod's volumes and keeps their content current, in a task that runs alongside the pod's worker. A volume that was mounted stays
+//! usable: a refresh that fails or hangs only causes an Event, and does not delay killing or restarting a container.
 //!
 //! Upstream: `pkg/kubelet/volumemanager`.
 
@@ -16,10 +16,11 @@ use tracing::Instrument;
 use crate::interfaces::Dependencies;
 use crate::planted::Fault;
 
-/// The delay after the first failure, and the shortest one between two periodic refreshes.
+/// The retry delay after the first failure to set up a pod's volumes. It is also the minimum interval between two periodic refreshes of the
+/// volumes.
 const MIN_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long a container's start waits for a refresh.
+/// How long a container's start waits for the content of the pod's volumes to be refreshed.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]

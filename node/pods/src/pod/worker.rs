@@ -68,9 +68,9 @@ pub struct Worker {
     last_pod: Arc<Pod>,
     /// Whether `last_status` is based on the status from the API, and not on a checkpoint.
     pub(super) is_confirmed: bool,
-    /// Whether the checkpoint has the spec and `last_status`.
+    /// Whether the pod's current spec and `last_status` have been saved to its checkpoint.
     is_saved: bool,
-    /// Why the node ends the pod.
+    /// The reason why the node itself is terminating the pod, if it is.
     pub(super) termination: Option<Termination>,
     /// Whether the termination is recorded on disk. A static pod needs no record, since it starts again with the agent.
     pub(super) is_recorded: bool,
@@ -85,7 +85,7 @@ pub struct Worker {
     pub(super) sandbox_retry: Retry,
     pub(super) kill_retry: Retry,
     pub(super) clean_up_retry: Retry,
-    /// When resources that could not be set may be tried again.
+    /// The time at which a resize may be retried after the pod's resources could not be set.
     pub(super) resize_at: Option<Timestamp>,
     /// The crash loop backoffs that have already been reported, by container.
     reported_backoffs: BTreeMap<String, Timestamp>,
@@ -168,7 +168,8 @@ impl Worker {
         }
     }
 
-    /// Resets the retry delays. Called when an object has changed, whose absence may have caused a failure, or when the clock has jumped.
+    /// Resets the retry delays, so that failed operations are retried at once. It is called when the clock has jumped, or when an API
+    /// object has changed whose absence may have caused a failure.
     fn retry_now(&mut self) {
         (self.volumes_are_stale, self.resize_at) = (true, None);
         self.not_before.clear();
@@ -177,7 +178,8 @@ impl Worker {
         self.clean_up_retry.reset();
     }
 
-    /// Awaits something that may take long and may be cancelled: a pull, a hook, a grace period. Meanwhile readiness is reported.
+    /// Awaits a slow operation, such as an image pull, a hook or a grace period, and keeps reporting the pod's readiness meanwhile. Returns
+    /// `Interrupted` if the pod must stop before the operation ends.
     pub(super) async fn wait<T>(
         &mut self,
         pod: &Pod,
@@ -220,8 +222,8 @@ impl Worker {
         next
     }
 
-    /// Applies the desired state to the worker: the API's status when the pod is first confirmed, and the node's decision to terminate the
-    /// pod.
+    /// Updates the worker from the pod's desired state. When the API first confirms the pod, the worker adopts the status that the API has.
+    /// It also applies the node's decision to terminate the pod, if there is one.
     fn follow(&mut self, desired: &Desired) {
         if desired.confirmed && !self.is_confirmed {
             self.is_confirmed = true;
@@ -277,7 +279,8 @@ impl Worker {
         }
     }
 
-    /// Brings observations up to date; false if the runtime does not respond.
+    /// Refreshes the observed state of the pod's sandboxes, containers and probes. Returns `false` if the container runtime does not
+    /// respond.
     pub(super) async fn refresh_observed(&mut self) -> bool {
         let is_complete = self.deps.runtime.lists_are_complete();
         match self.observer.observe().await {
@@ -440,7 +443,7 @@ impl Worker {
         }
     }
 
-    /// The pod's volumes, once all have been mounted.
+    /// Returns the pod's mounted volumes, or `None` until all of them are mounted.
     pub(super) fn mounted(&self) -> Option<Arc<Mounted>> {
         self.volumes.as_ref()?.mounted()
     }

@@ -1,4 +1,4 @@
-//! One check of a container: a command in it, an HTTP GET, a TCP connection or a gRPC health call.
+//! Executes one probe of a container: a command in the container, an HTTP GET, a TCP connection or a gRPC health call.
 //!
 //! Upstream: `pkg/probe`.
 

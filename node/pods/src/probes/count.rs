@@ -12,7 +12,7 @@ pub const BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// How long probes took.
+/// A histogram of the durations of probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Durations {
     /// The cumulative bucket counts: how many probes took no longer than each bound.
@@ -40,7 +40,7 @@ impl Durations {
     }
 }
 
-/// Results of one probe of one container.
+/// The numbers of successful, failed and unknown results of one probe of one container, and their durations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProbeCounts {
     pub namespace: String,

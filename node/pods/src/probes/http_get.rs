@@ -1,4 +1,5 @@
-//! One HTTP GET to a container: what httpGet probes and hooks do. Certificates are not checked, as Kubernetes defines.
+//! Sends an HTTP GET request to a container, for `httpGet` probes and lifecycle hooks. As Kubernetes specifies, TLS certificates are not
+//! verified.
 //!
 //! Upstream: `pkg/probe/http`.
 
@@ -16,10 +17,10 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
-/// The most of a response that is read, in bytes, as the kubelet's.
+/// The maximum number of bytes that are read from a response body, the same as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
 
-/// The most GETs that one probe makes when it is redirected, as Go's client.
+/// The maximum number of GET requests that one probe makes when it follows redirects. Go's HTTP client has the same limit.
 const MAX_GETS: usize = 10;
 
 /// The characters that a path in a pod's spec may contain, but that must be percent-encoded in a request.
@@ -104,7 +105,8 @@ pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
 }
 
 impl Target {
-    /// The target of an action on a container of the pod at `pod_ip`.
+    /// Builds the request target of an HTTP GET `action` for a container of the pod at `pod_ip`. Returns `None` if the action's port cannot
+    /// be resolved.
     pub fn new(container: &Container, action: &HTTPGetAction, pod_ip: &str) -> Option<Target> {
         let headers = action
             .http_headers
@@ -134,7 +136,7 @@ impl Target {
         })
     }
 
-    /// The address as messages show it.
+    /// Returns the target's URL, as messages show it.
     pub fn url(&self) -> String {
         let scheme = if self.https { "https" } else { "http" };
         format!("{scheme}://{}{}", self.authority(), self.path)
@@ -264,7 +266,7 @@ impl Target {
     }
 }
 
-/// A failed connection in Go's words, which users search for.
+/// Returns the message for a failed connection to `authority`. It is worded like Go's dial errors, because users search for those messages.
 pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
     let why = match error.raw_os_error() {
         Some(libc::ECONNREFUSED) => "connect: connection refused".to_string(),
@@ -295,7 +297,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn request_matches_that_of_the_kubelet_and_a_plain_http_server_is_detected() {
+    async fn http_probe_sends_the_kubelets_request_and_https_probe_detects_a_plain_http_server() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");

@@ -1,13 +1,15 @@
-//! Computes when a probe is due. Pure.
+//! Computes when a probe is due. It does no I/O.
 //!
-//! A probe runs at its container's start plus its delay plus whole periods, regardless of when the agent started. Probes that were spread
-//! over the period therefore stay spread after a restart. The kubelet gets that spread from a random offset.
+//! A probe runs at its container's start time plus its initial delay plus a whole number of periods, regardless of when the agent started.
+//! Probes that were spread over the period therefore stay spread after the agent restarts. The kubelet spreads them with a random offset
+//! instead.
 
 use std::time::Duration;
 
 use k8s_openapi::jiff::SignedDuration;
 
-/// The time until the next probe of a container that has run for `age`, which is negative after the clock was set back.
+/// Returns the time until the next probe of a container that has run for `age`, given the probe's initial `delay` and its `period`. `age`
+/// can be negative if the clock was set back.
 pub(super) fn until_due(age: SignedDuration, delay: Duration, period: Duration) -> Duration {
     let age_now = Duration::try_from(age);
     if let Some(left) = age_now

@@ -106,8 +106,8 @@ impl Inhibitor<'_> {
         }
     }
 
-    /// Raises logind's maximum inhibitor delay, which is five seconds by default. If it stays too short, the stop of the service waits for
-    /// the remaining time.
+    /// Raises logind's maximum inhibitor delay, which is five seconds by default, to the time that the pods need to stop. If logind's delay
+    /// remains too short, Xebec's service waits for the remaining time when it is stopped.
     async fn allow_delay(&self, bus: &Connection) -> Result<(), Error> {
         let allowed = property(bus, "InhibitDelayMaxUSec").await?;
         let allowed = u64::try_from(allowed)?;

@@ -25,7 +25,8 @@ use super::{logind, metrics, plan};
 use crate::dispatch::Pods;
 
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
-/// How long the API gets to show what the node has written. It may be going down too.
+/// How long a node that is shutting down waits for its writes to become visible in the API. The wait is limited because the API server may
+/// be shutting down too.
 const API_TIMEOUT: Duration = Duration::from_secs(3);
 /// The grace period of containers whose pod the agent does not know.
 const ORPHAN_GRACE_SECONDS: i64 = 5;

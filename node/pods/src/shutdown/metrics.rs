@@ -1,4 +1,5 @@
-//! When the last graceful shutdown began and ended. A file keeps both times, because they are scraped after the boot.
+//! The metrics for the start and end time of the last graceful node shutdown. Both times are kept in a file, because they are scraped after
+//! the next boot.
 //!
 //! Upstream: `pkg/kubelet/nodeshutdown/storage.go`.
 

@@ -1,6 +1,6 @@
-//! Plans a graceful node shutdown: the order in which pods stop, their grace periods, and which of them stay on the node. Pure.
+//! Plans a graceful node shutdown: the order in which pods stop, their grace periods, and which of them stay on the node. It does no I/O.
 //!
-//! Upstream: `pkg/kubelet/nodeshutdown/nodeshutdown_manager.go`, which leaves every pod Failed (ADR 0075).
+//! Upstream: `pkg/kubelet/nodeshutdown/nodeshutdown_manager.go`, which, unlike this module, marks every pod as Failed (ADR 0075).
 
 use std::time::Duration;
 
@@ -38,13 +38,14 @@ impl Plan {
         self.0.iter().map(|group| group.period)
     }
 
-    /// The longest time that a shutdown takes.
+    /// Returns the maximum time that the node's graceful shutdown takes.
     pub(super) fn timeout(&self) -> Duration {
         let groups = self.periods().map(|p| p.saturating_add(UNMOUNT_TIME));
         groups.fold(OTHER_STEPS, Duration::saturating_add)
     }
 
-    /// Returns the index of a pod's shutdown group: the last group whose priority the pod reaches, or else the first.
+    /// Returns the index of a pod's shutdown group. That is the last group whose priority is at most the pod's, or the first group if there
+    /// is no such group.
     pub(super) fn group(&self, pod: &Pod) -> usize {
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
         let priority = priority.unwrap_or_default();
@@ -53,8 +54,9 @@ impl Plan {
     }
 }
 
-/// Returns whether the pod starts again on this node after the boot. It is marked Failed only if a controller can replace it on another
-/// node, or if its containers must not run twice.
+/// Returns whether the pod starts again on this node after a reboot, instead of being marked Failed at shutdown. A pod does not start again
+/// if it is being deleted, if its `restartPolicy` is `Never`, or if a controller can replace it on another node. With `keeps_replicas`, the
+/// last reason does not apply.
 pub(super) fn stays(pod: &Pod, keeps_replicas: bool) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let controller = owners.find(|owner| owner.controller == Some(true));
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn grace_periods_by_priority_replace_the_two_shutdown_periods() {
+    fn grace_periods_by_pod_priority_override_the_regular_and_critical_shutdown_periods() {
         let plan = plan(90, 30, &[(1000, 3), (10, 1), (100, 2)]).expect("a plan");
         let seconds = [0, 10, 99, 100, 1000, 5000].map(|priority| seconds_for(&plan, priority));
         assert_eq!(seconds, [1, 1, 1, 2, 3, 3]);

@@ -1,4 +1,4 @@
-//! One run of the agent in the simulated world. Dropping it is `kill -9`.
+//! One run of the agent in the simulated world. Dropping the agent simulates `kill -9`.
 
 use std::sync::Arc;
 

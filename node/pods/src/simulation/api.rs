@@ -50,7 +50,8 @@ impl State {
     }
 }
 
-/// Applies a strategic merge patch to a status, only as far as the invariants read the result.
+/// Applies a strategic merge patch to a pod status. The merge is simplified, and is accurate only for the fields that the simulation's
+/// invariant checks read.
 fn merge(status: &mut PodStatus, mut patch: Value) {
     let changed: Option<Vec<PodCondition>> =
         serde_json::from_value(patch["conditions"].take()).expect("conditions");

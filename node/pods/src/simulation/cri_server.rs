@@ -64,7 +64,8 @@ impl Outcome {
     }
 }
 
-/// A client of a server that passes the method and the message of each call to `handler`.
+/// Starts an in-memory CRI server that passes the method name and the message of each call to `handler`, and returns a client that is
+/// connected to it.
 fn serve<F>(handler: impl Fn(String, Bytes) -> F + Clone + Send + 'static) -> Cri
 where
     F: Future<Output = Outcome> + Send + 'static,
@@ -91,7 +92,7 @@ where
     Cri::with_channel(Path::new(""), channel)
 }
 
-/// The client of one run of the agent. Its calls end when `killed` is cancelled.
+/// Returns a CRI client of the simulated runtime, for one run of the agent. Its calls are aborted when `killed` is cancelled.
 pub(super) fn connect(world: World, killed: CancellationToken) -> Cri {
     serve(move |method, message| {
         let (world, killed) = (world.clone(), killed.clone());

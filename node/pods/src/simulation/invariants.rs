@@ -24,7 +24,8 @@ pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop ho
 const PROBE_PERIOD_MILLIS: i64 = 10_000;
 const PROBE_TOLERANCE_MILLIS: i64 = 10;
 
-/// The number of calls, including readings of the clock, that may follow an event. Each further second allows as many again.
+/// The number of calls, including readings of the clock, that the agent may make after an event in the simulation. With each second that
+/// passes, it may make this number of calls more.
 const CALL_BURST: u64 = 2000;
 const CALLS_PER_SECOND: u64 = 40;
 
@@ -51,7 +52,7 @@ impl Subject {
 }
 
 impl State {
-    /// The containers of that name that were started, the oldest first.
+    /// Returns the started instances of the container `name` in the pod `uid`, the oldest first.
     fn runs(&self, uid: &str, name: &str) -> Vec<&Process> {
         self.processes
             .values()
@@ -128,8 +129,8 @@ impl State {
         self.require_all(id, rules);
     }
 
-    /// Checks that a liveness probe is aligned to its container's start. Only the first probe of each run of the agent is checked, since
-    /// later ones may follow a slow probe or repeat a failed one.
+    /// Checks that a liveness probe runs a whole number of probe periods after its container started. Only the first probe of each run of
+    /// the agent is checked, since later ones may follow a slow probe or repeat a failed one.
     pub(super) fn check_liveness_probe(&mut self, id: &str) {
         let (run, now) = (self.run, self.nanoseconds());
         let process = self.process(id);
@@ -204,7 +205,8 @@ impl State {
         self.require_all(id, rules);
     }
 
-    /// Returns whether an exited container needs no restart. As with the kubelet, after a failed hook the exit code decides.
+    /// Returns whether the container has exited and needs no restart. As in the kubelet, if a lifecycle hook of the container has failed,
+    /// its exit code decides whether `OnFailure` restarts it.
     fn is_done(&self, uid: &str, container: &Container) -> bool {
         let runs = self.runs(uid, &container.name);
         runs.last().is_some_and(|p| {
@@ -286,7 +288,8 @@ impl State {
             .filter(|p| p.is_running && !p.is_faulty)
     }
 
-    /// Returns a pod that this run of the agent has set up and whose container was not restarted, if there is one.
+    /// Returns the UID of a pod that violates its restart policy, if there is one. The current run of the agent has set that pod up, but
+    /// one of its containers is neither running healthily nor finished for good.
     pub(super) fn not_restarted(&self) -> Option<String> {
         let mut pods = self
             .pods
@@ -298,7 +301,7 @@ impl State {
         Some(uid.clone())
     }
 
-    /// Returns a pod whose containers, resources or status have not converged, if there is one.
+    /// Returns the UID of a pod whose containers, resources or status have not converged, if there is one.
     pub(super) fn not_converged(&self) -> Option<String> {
         self.pods
             .keys()
@@ -335,7 +338,7 @@ impl State {
             && ordinary.all(|c| runs_as_specified(c) || self.is_done(uid, c))
     }
 
-    /// Returns something that was left over in the API, the runtime or the kernel, if there is anything.
+    /// Returns the name of one pod object, container, sandbox or kernel resource that has not been cleaned up, or `None` if there is none.
     pub(super) fn leftover(&self) -> Option<String> {
         let objects = self
             .pods

@@ -25,8 +25,8 @@ fn precondition(holds: bool) -> Result<(), Status> {
         .ok_or_else(|| Status::failed_precondition("the name is taken, or the state is wrong"))
 }
 
-/// A guard that records a leaked shim when a call is cancelled. Shims that a killed agent leaves are removed by the sweep of shims, which
-/// is not simulated.
+/// A guard that records in the simulation that a containerd shim has leaked, if the runtime call that holds the guard is cancelled. Shims
+/// that a killed agent leaves behind are removed by the agent's cleanup of shims, which is not simulated.
 struct Shim<'a>(&'a World, &'a str, u32);
 
 impl Drop for Shim<'_> {

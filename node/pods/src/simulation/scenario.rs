@@ -1,4 +1,5 @@
-//! Generates random pods and events from the seed. The faults then end in stages, and after each stage the node must converge.
+//! Generates the random pods, events and faults of a simulation run from its seed. The faults are then stopped in stages, and after each
+//! stage the node must converge.
 
 use std::time::Duration;
 

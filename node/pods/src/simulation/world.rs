@@ -39,7 +39,7 @@ pub(super) struct Process {
     pub had_post_start: bool,
     /// The run of the agent that last started the container's preStop hook.
     pub pre_stop_by: Option<u32>,
-    /// The run of the agent that last sent the container's liveness probe.
+    /// The number of the agent's run (each restart begins a new run) that last sent the container's liveness probe.
     pub probed_by: Option<u32>,
     /// When the agent first tried to run the container's preStop hook or to stop it.
     pub kill_began: Option<Instant>,
@@ -57,11 +57,12 @@ pub(super) struct Subject {
     /// Whether the pod may end: it was deleted, evicted or shut down, or has a deadline.
     pub may_end: bool,
     pub must_end: bool,
-    /// Whether the pod's containers may restart: its spec has changed, its sandbox has died, or the machine shuts down.
+    /// Whether the simulation accepts restarts of the pod's containers, because the pod's spec has changed, its sandbox has died, or the
+    /// machine is shutting down.
     pub may_restart: bool,
     /// The run of the agent that last mounted the pod's volumes.
     pub mounted_by: Option<u32>,
-    /// The pod whose name or claim this pod has taken after a forced deletion.
+    /// The force-deleted pod whose name or claim this pod has taken over, if any.
     pub replaces: Option<String>,
 }
 
@@ -80,10 +81,11 @@ pub(super) struct State {
     pub trace: Vec<String>,
     pub violation: Option<String>,
     pub faults: Faults,
-    /// Counts the runs of the agent.
+    /// The number of the agent's current run, which increases with each restart.
     pub run: u32,
     pub last_id: u32,
-    /// The time of the scenario's last event, and the number of calls since then.
+    /// The time of the scenario's last event, and the number of calls that the pod workers have made since then. It is used to detect a
+    /// worker in a busy loop.
     pub calls: (Instant, u64),
     pub pods: BTreeMap<String, Subject>,
     pub sandboxes: BTreeMap<String, cri::PodSandbox>,
@@ -231,7 +233,7 @@ impl World {
         }
     }
 
-    /// A call that changes something. It may fail before or after it takes effect.
+    /// Simulates a call that changes the state through `effect`. The call may fail either before or after `effect` has run.
     pub async fn change<T>(
         &self,
         effect: impl FnOnce(&mut State) -> Result<T, Status>,
@@ -241,7 +243,8 @@ impl World {
         self.transit().await.and(result)
     }
 
-    /// A call whose response may be outdated when it arrives.
+    /// Simulates a read call to the container runtime. It evaluates `read` at once and returns the result after a simulated delay, so the
+    /// result may be outdated when it arrives.
     pub async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, Status> {
         let result = read(&self.state());
         self.transit().await.map(|()| result)

@@ -1,4 +1,4 @@
-//! The pods that a folder's files describe. A file that cannot be read keeps the pod that it last described.
+//! Reads static pods from a folder of manifest files. If a file cannot be read, the pod that it last described is kept.
 //!
 //! Upstream: `pkg/kubelet/config/file.go`, `pkg/kubelet/config/common.go`.
 
@@ -33,7 +33,7 @@ const LEFTOVERS: [&str; 12] = [
     ".rpmnew",
     ".rpmsave",
 ];
-/// The PriorityClasses that every cluster has. Only a master knows others.
+/// The name and priority of each PriorityClass that every cluster has. A node cannot resolve any other class without a master.
 const SYSTEM_CLASSES: [(&str, i32); 2] = [
     ("system-cluster-critical", spec::SYSTEM_PRIORITY),
     ("system-node-critical", spec::SYSTEM_PRIORITY + 1000),
@@ -197,7 +197,8 @@ mod tests {
             Folder(directory, Manifests::new(read, "node", &[]))
         }
 
-        /// Writes `text` to a file, or removes the file if `text` is empty. Returns the uids and the problems of the next scan.
+        /// Writes `text` to a manifest file, or removes the file if `text` is empty, and then scans the directory. Returns the UIDs of the
+        /// static pods and the problems that the scan found, joined by commas.
         fn after(&mut self, file: &str, text: &str) -> String {
             let path = self.0.path().join(file);
             let _ = std::fs::remove_file(&path);
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn static_pod_path_may_be_a_file_or_missing() {
+    fn static_pod_path_may_name_a_single_file_or_not_exist() {
         let mut folder = Folder::new();
         folder.after("a", "p 1");
         let mut count = |name| folder.1.scan(&folder.0.path().join(name)).0.len();

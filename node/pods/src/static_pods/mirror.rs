@@ -27,7 +27,7 @@ enum Change<'a> {
 }
 
 /// Returns the changes to make to the mirror pods now. An outdated mirror is deleted first, and its replacement is created once the
-/// deletion is observed. Pure.
+/// deletion is observed. It does no I/O.
 fn plan<'a>(pods: &'a [StaticPod], mirrors: &'a Mirrors) -> Vec<Change<'a>> {
     let is_current = |mirror: &Pod| {
         // Nothing leaves a final phase, and a pod that a shutdown has ended runs again.
@@ -139,8 +139,8 @@ mod tests {
 
     use super::*;
 
-    /// Checks the changes that are planned for the static pod `1` in `state`. `mirror` has the mirror pod's hash, phase and further
-    /// metadata.
+    /// Asserts that the change planned for a static pod's mirror pod is `expected`: `create`, `delete`, or empty for no change. The static
+    /// pod has the UID `1`, and `state` is its state. `mirror` is the existing mirror pod, if any, as its hash, phase and further metadata.
     fn check(state: &str, mirror: Option<(&str, &str, Value)>, expected: &str) {
         let pod = |value| Arc::new(serde_json::from_value::<Pod>(value).expect("a pod"));
         let own = (state != "none").then(|| StaticPod {

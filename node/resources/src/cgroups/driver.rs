@@ -1,5 +1,6 @@
-//! Determines the node's cgroup driver, which is the runtime's. The agent's own containerd uses the systemd driver where systemd runs, but
-//! only once the pods of another driver have ended (ADR 0074).
+//! Determines the node's cgroup driver, which is always the one that the container runtime uses. The agent's own containerd uses the
+//! systemd driver on machines that run systemd. If pods that were started with another driver still run, it switches only after they have
+//! ended (ADR 0074).
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use tokio::time::Instant;
 use super::tree::{Tree, subdirectories};
 use super::{Cgroup, systemd};
 
-/// How long a containerd with another driver may take to be replaced.
+/// How long to wait for the agent's own containerd to replace a running containerd that uses a different cgroup driver.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(200);
 /// The directories below the agent's directory that have a folder for each pod. The second is that of the first release.
 const PODS_DIRS: [&str; 2] = ["kubelet/pods", "pods"];
 
-/// The cgroup driver: the agent and the runtime create cgroups themselves, or systemd does.
+/// The cgroup driver. With `Cgroupfs`, the agent and the runtime create cgroups themselves. With `Systemd`, systemd creates them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driver {
     Cgroupfs,
@@ -45,7 +46,8 @@ impl Driver {
         }
     }
 
-    /// The driver that the agent's containerd is configured with, for one run of the agent.
+    /// Chooses the cgroup driver for the containerd that the agent runs. The choice holds for one run of the agent. It is `wanted`, or else
+    /// systemd if systemd is running, but the driver of pods that already run is kept until the next boot.
     pub fn for_own_runtime(agent_dir: &Path, wanted: Option<CgroupDriver>) -> CgroupDriver {
         let wanted = match wanted {
             Some(setting) => setting.into(),
@@ -112,8 +114,8 @@ impl Driver {
     }
 }
 
-/// Returns the driver under which existing pods have their cgroups, or else `wanted`. The kernel's cgroup tree shows the driver of running
-/// pods until a reboot.
+/// Returns the cgroup driver that the existing pods use, or `wanted` if no pod has a cgroup. The driver is detected from the pods' paths in
+/// the kernel's cgroup tree, which last until a reboot.
 fn choose(tree: &Tree, agent_dir: &Path, wanted: Driver) -> Driver {
     let folders = PODS_DIRS.map(|pods| subdirectories(&agent_dir.join(pods)));
     let uids = folders.into_iter().flatten();
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn running_pods_keep_their_cgroup_driver() {
+    fn the_cgroup_driver_of_running_pods_overrides_the_configured_one() {
         let (fs, sd) = (Driver::Cgroupfs, Driver::Systemd);
         let cases = [
             (vec![], sd, sd),

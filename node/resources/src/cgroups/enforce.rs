@@ -18,7 +18,7 @@ use super::limit::Limit;
 use super::{Cgroup, CgroupError, Cgroups, Driver};
 use crate::allocation::Allocations;
 
-/// How often the kernel's limits are read: it reports no changes of them.
+/// How often the cgroup limits are read from the kernel. They must be polled, because the kernel does not report changes to them.
 const PERIOD: Duration = Duration::from_secs(30);
 /// The delay before the CPU weights are updated, so that pods which start together cause only one update.
 const SETTLE: Duration = Duration::from_millis(200);
@@ -33,13 +33,13 @@ pub struct Dependencies {
     pub cgroups: Cgroups,
 }
 
-/// The handling of a memory or process limit on `kubepods` that is lower than the agent's own.
+/// What to do if `kubepods` already has a memory or process limit that is lower than the one that the agent would set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lower {
     /// Raise the limit. This applies at the agent's start, when the lower limit is from an earlier configuration.
     Raise,
-    /// Keep the limit. This applies after the start, when the lower limit is an operator's or that of another node on the machine, and
-    /// protects no less.
+    /// Keep the lower limit. This applies once the agent is running: a lower limit was then set by an operator or by another node on the
+    /// same machine, and it protects the machine at least as well.
     Keep,
 }
 

@@ -1,8 +1,8 @@
-//! One setting of a cgroup, as a file of cgroup v1 or v2 and as a property of a systemd unit. Pure.
+//! Represents one cgroup limit as a control file of cgroup v1 or v2, and as a property of a systemd unit. It does no I/O.
 
 use node_core::requirements::CPU_PERIOD_US;
 
-/// The value from which a cgroup limit means unlimited, since cgroup v1 shows no limit as its largest number.
+/// A cgroup limit of at least this value counts as unlimited, because cgroup v1 reports the absence of a limit as its largest number.
 const UNLIMITED: u64 = 1 << 62;
 /// The largest page size. The kernel rounds memory limits down to whole pages.
 const LARGEST_PAGE: u64 = 64 << 10;
@@ -80,8 +80,8 @@ impl Limit {
         }
     }
 
-    /// Rounds a CPU quota up to a whole percent. systemd stores it rounded down, so after `daemon-reload` a pod would have less than its
-    /// containers.
+    /// Rounds a CPU quota up to a whole percent. systemd would store it rounded down, so after `daemon-reload` a pod's quota could be lower
+    /// than the quotas of its containers.
     pub(super) fn rounded_for_systemd(self) -> Limit {
         match self {
             Limit::Quota(Some(quota)) => {
@@ -109,7 +109,7 @@ impl Limit {
     }
 }
 
-/// The number in a limit's file; None for every spelling of no limit.
+/// Parses the content of a cgroup limit file. Returns `None` for any value that means "no limit".
 pub(super) fn parse(text: &str) -> Option<u64> {
     let number = text.split_whitespace().next()?.parse().ok()?;
     (number < UNLIMITED).then_some(number)

@@ -1,4 +1,5 @@
-//! The cgroups above containers, and their names under each driver. Pure.
+//! Identifies the cgroups above the container level (all pods, QoS classes and single pods), and computes their names for each cgroup
+//! driver. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/cgroup_manager_linux.go`.
 

@@ -72,7 +72,7 @@ impl Manager {
         }
     }
 
-    /// The next message, and its type.
+    /// Reads the next D-Bus message, and returns its message type and its bytes.
     async fn receive(&mut self) -> Result<(u8, Vec<u8>), CallError> {
         let mut message = vec![0; 16];
         self.0.read_exact(&mut message).await?;
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn systemd_client_skips_dbus_signals_and_keeps_the_names_of_errors() {
+    async fn systemd_call_ignores_dbus_signals_and_its_error_includes_the_dbus_error_name() {
         let path = "/org/freedesktop/systemd1";
         let call = Message::method_call(path, "StopUnit").build(&()).unwrap();
         let signal = Message::signal(path, "org.freedesktop.systemd1.Manager", "UnitNew");

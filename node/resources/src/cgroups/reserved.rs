@@ -1,6 +1,6 @@
-//! Computes the resources that are reserved for the system and for Xebec, and so withheld from pods. Pure except for [`pid_capacity`].
+//! Computes the resources that are reserved for the system and for Xebec, and so withheld from pods. Only [`pid_capacity`] does I/O.
 //!
-//! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which has no defaults.
+//! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which reserves nothing by default.
 
 use node_core::config::{AgentConfig, CpuManagerPolicy, KubeletConfig, Reserved};
 use node_core::thresholds::Signal;
@@ -11,8 +11,8 @@ use crate::machine::Machine;
 const MI: u64 = 1 << 20;
 /// The default number of reserved process ids: enough threads for the system, and for the shims of 110 pods.
 const DEFAULT_PIDS: u64 = 2000;
-/// The default CPU reservation under the static policy, which needs one CPU that is exclusive to no container. Any amount reserves a whole
-/// CPU.
+/// The default CPU reservation, in millicores, under the CPU manager's static policy. That policy needs one CPU that is never assigned
+/// exclusively to a container, and any nonzero amount reserves a whole CPU.
 const DEFAULT_STATIC_CPU_MILLIS: u64 = 100;
 
 /// An amount of each resource that can be reserved.
@@ -69,7 +69,7 @@ pub struct Reservations {
     pub kube: Reserve,
 }
 
-/// The error that the reservations leave nothing for pods.
+/// The error that `--system-reserved` and `--kube-reserved` together leave none of a resource for pods.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "--system-reserved and --kube-reserved reserve {reserved}{unit} of {resource}, and the machine has {capacity}{unit}: reserve less"
@@ -87,8 +87,8 @@ impl Reservations {
         Reservations::new(&config.kubelet, Reserve::capacity(machine), is_master)
     }
 
-    /// Computes the effective reservations. A resource that neither flag names gets its default; a named resource is reserved exactly as by
-    /// a kubelet.
+    /// Computes the effective reservations. A resource that is in neither `--system-reserved` nor `--kube-reserved` gets a default
+    /// reservation. A resource that is in one of them is reserved exactly as by a kubelet.
     pub(crate) fn new(config: &KubeletConfig, capacity: Reserve, is_master: bool) -> Reservations {
         let flags = [&config.system_reserved, &config.kube_reserved];
         let is_named = |resource| flags.iter().any(|flag| flag.value(resource).is_some());
@@ -138,8 +138,11 @@ impl Reservations {
     }
 }
 
-/// Returns the default memory reservation: for the kernel, the system's services, containerd and the agent; on a master also for the store
-/// and the API server. The part that grows with the machine covers what grows with its pods: shims, and objects in the store.
+/// Returns the default amount of memory, in bytes, that is reserved for the kernel, the system's services, containerd and the agent. On a
+/// master it also covers the store and the API server.
+///
+/// Part of it is proportional to the machine's `capacity`. That part covers what grows with the number of pods: containerd's shims, and the
+/// objects in the store.
 fn default_memory(capacity: u64, is_master: bool) -> u64 {
     let (base, percent, most) = if is_master {
         (320 * MI, 8, 2048 * MI)
@@ -230,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn explicitly_reserved_resource_gets_no_default() {
+    fn explicitly_reserved_resource_gets_no_default_reservation() {
         let total = |config| Reservations::new(&config, machine(1024), true).total();
         let both = total(config(
             &[("memory", "10Mi"), ("cpu", "100m")],

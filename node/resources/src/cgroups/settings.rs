@@ -1,4 +1,4 @@
-//! The limits of each cgroup above containers. Pure.
+//! Computes the limits of each cgroup above the containers' own cgroups. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/helpers_linux.go`, `pkg/kubelet/cm/qos_container_manager_linux.go`.
 
@@ -17,7 +17,8 @@ pub struct Settings {
     pub pod_pids: Option<u64>,
     /// Whether CPU limits are enforced.
     pub cpu_cfs_quota: bool,
-    /// The limits of all pods together. They include the eviction thresholds, so that pods are evicted before the kernel kills.
+    /// The limits of the cgroup that contains all pods. The eviction thresholds are not subtracted from them, so that pods are evicted
+    /// before the kernel's OOM killer acts.
     all_pods: Reserve,
 }
 

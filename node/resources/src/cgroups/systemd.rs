@@ -1,6 +1,8 @@
-//! Slices through systemd's D-Bus API. systemd keeps their properties below `/run`, so they outlast `daemon-reload` but no reboot.
+//! Manages cgroups as slices through systemd's D-Bus API. systemd keeps their properties below `/run`, so they survive `daemon-reload` but
+//! not a reboot.
 //!
-//! A connection serves one change: an open one would get all of systemd's signals, and break when systemd is upgraded.
+//! Each change uses a new connection, because a connection that stayed open would receive all of systemd's signals, and would break when
+//! systemd is upgraded.
 //!
 //! Upstream: `vendor/github.com/opencontainers/cgroups/systemd`.
 
@@ -26,7 +28,8 @@ const DROP_IN_FOLDERS: [&str; 2] = [
 
 type Properties = Vec<(&'static str, Variant<'static>)>;
 
-/// Whether systemd is this machine's or container's process 1. A container may see its host's `/run`.
+/// Returns whether systemd is process 1 of this machine or container. The presence of systemd's socket is not enough, because a container
+/// may see its host's `/run`.
 pub(super) fn is_running() -> bool {
     let init = fs::read_to_string("/proc/1/comm").unwrap_or_default();
     init.trim() == "systemd" && Path::new(SOCKET).exists()

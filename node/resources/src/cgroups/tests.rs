@@ -125,7 +125,7 @@ async fn a_pod_whose_cgroup_cannot_be_created_gets_no_sandbox() {
 }
 
 #[tokio::test]
-async fn raised_cgroup_limits_are_restored_and_lowered_limits_stay() {
+async fn cgroup_limits_that_others_raised_are_reset_and_limits_that_they_lowered_are_kept() {
     for node in Node::both() {
         let cgroups = &node.cgroups;
         let pod = pod("a", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
@@ -163,7 +163,7 @@ async fn new_cgroup_memory_limit_is_applied_only_once_the_usage_of_the_pods_fits
 }
 
 #[tokio::test]
-async fn pod_of_the_other_cgroup_driver_keeps_its_cgroup() {
+async fn existing_pod_keeps_its_cgroup_when_the_cgroup_driver_changes() {
     for mut node in Node::both() {
         let (old, new) = (pod("a", json!({})), pod("b", json!({})));
         node.cgroups.create_pod(&old).await.expect("a cgroup");

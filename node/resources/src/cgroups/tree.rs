@@ -1,4 +1,5 @@
-//! The kernel's cgroup tree as files, v1 and v2. Every driver reads it here; only cgroupfs writes it here.
+//! Access to the kernel's cgroup file system, for cgroup v1 and v2. Every cgroup driver reads cgroups through this module, but only the
+//! `cgroupfs` driver writes them through it.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The static policy: which containers get CPUs of their own, and which CPUs. Pure.
+//! The CPU manager's static policy, which decides which containers get exclusive CPUs, and which CPUs they get. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager/policy_static.go`.
 
@@ -40,7 +40,7 @@ pub enum AdmitError {
 }
 
 impl AdmitError {
-    /// The reason in the pod's status.
+    /// Returns the reason that is written to the status of the rejected pod.
     pub fn reason(&self) -> &'static str {
         match self {
             AdmitError::NotEnough { .. } => "UnexpectedAdmissionError",
@@ -59,7 +59,8 @@ pub(super) struct StaticPolicy {
     pub(super) options: CpuManagerPolicyOptions,
 }
 
-/// How many exclusive CPUs each container gets, in the order of their start: whole CPUs in a Guaranteed pod without pod-level resources.
+/// Returns the containers that get exclusive CPUs, each with its number of CPUs, in the order in which they start. A container gets them if
+/// it requests whole CPUs, and its pod is Guaranteed and has no pod-level resources.
 pub(super) fn wanted(pod: &Pod) -> Vec<(&Container, usize)> {
     let of_pod = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let lists = of_pod.into_iter().flat_map(|r| [&r.requests, &r.limits]);
@@ -81,7 +82,7 @@ pub(super) fn union<'a>(sets: impl IntoIterator<Item = &'a CpuSet>) -> CpuSet {
 }
 
 impl StaticPolicy {
-    /// The CPUs that can become exclusive.
+    /// Returns the CPUs that can be assigned exclusively to containers, which are all CPUs except the reserved ones.
     pub(super) fn allocatable(&self) -> CpuSet {
         &self.topology.cpus - &self.reserved
     }

@@ -1,4 +1,5 @@
-//! Which CPUs share a core, a socket and a NUMA node, and the choice of CPUs that belong together. Pure except for reading sysfs.
+//! The CPU topology: which CPUs share a core, a socket and a NUMA node. It also selects CPUs that are close to each other for an
+//! allocation. It does no I/O except for reading sysfs.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager/topology`, `pkg/kubelet/cm/cpumanager/cpu_assignment.go`.
 
@@ -8,7 +9,7 @@ use std::path::Path;
 use super::CpuSet;
 
 const SYSFS: &str = "/sys/devices/system";
-/// The CPUs of the root cgroup in v2 and v1. In a container they are fewer than the machine's.
+/// The files that list the CPUs of the root cgroup, in cgroup v2 and v1. In a container, they list fewer CPUs than the machine has.
 const ROOT_CPUSETS: [&str; 2] = [
     "/sys/fs/cgroup/cpuset.cpus.effective",
     "/sys/fs/cgroup/cpuset/cpuset.cpus",
@@ -131,8 +132,8 @@ impl Topology {
         (taken.len() == count).then_some(taken)
     }
 
-    /// Returns the groups of a topology level that have a free CPU. At each level the group with the fewest free CPUs comes first, so that
-    /// others stay whole.
+    /// Returns the CPU groups (such as sockets or cores) of the topology level `depth` that have a CPU in `free`. They are sorted level by
+    /// level from the top, the group with the fewest free CPUs first, so that other groups stay entirely free.
     fn fullest_first(&self, free: &CpuSet, depth: usize) -> Vec<&CpuSet> {
         let rank = |cpu: u32| -> Vec<(usize, usize)> {
             let position = |level: &Vec<CpuSet>| {

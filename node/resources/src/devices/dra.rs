@@ -36,7 +36,8 @@ use references::{Reference, Use};
 
 const CHECKPOINT: &str = "resource-claims.json";
 
-/// Why a claim is not prepared or unprepared, in the kubelet's words where it has any.
+/// The reason why a ResourceClaim could not be prepared or unprepared. The messages use the kubelet's wording if the kubelet has the same
+/// error.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
     #[error("pod \"{0}\": ResourceClaim not created yet")]
@@ -102,7 +103,8 @@ impl Dra {
         }
     }
 
-    /// Has the drivers prepare all claims of the pod. Claims that are already prepared need neither a master nor their driver.
+    /// Asks the DRA drivers to prepare all ResourceClaims of the pod. For claims that are already prepared, neither a master nor the driver
+    /// needs to be reachable.
     pub(super) async fn prepare(&self, pod: &Pod) -> Result<(), ClaimError> {
         let references = references::of_pod(pod)?;
         if references.is_empty() {
@@ -118,8 +120,8 @@ impl Dra {
         prepared
     }
 
-    /// Validates the pod's claims and records that the pod uses them. Nothing is recorded unless all are in order, so a pod whose driver
-    /// was never installed can be deleted.
+    /// Validates the pod's ResourceClaims and records that the pod uses them. Nothing is recorded unless all claims are valid, so that a
+    /// pod whose driver was never installed can still be deleted.
     async fn add_pod(&self, pod: &Pod, references: &[Reference<'_>]) -> Result<(), ClaimError> {
         let (uid, mut new) = (spec::uid(pod), Vec::new());
         for reference in references {
@@ -179,7 +181,8 @@ impl Dra {
         outcome
     }
 
-    /// Calls each driver once, with all claims of which the pod is the last user. The pod keeps the claims that fail.
+    /// Unprepares those `claims` that no pod other than the pod `uid` uses, with one call to each DRA driver. The pod stays recorded as a
+    /// user of the claims that could not be unprepared.
     async fn unprepare_claims(&self, uid: &str, claims: &[Claim]) -> Result<(), ClaimError> {
         let _guards = lock_all(claims).await;
         let batches = by_driver(claims, |claim| {
@@ -226,7 +229,8 @@ impl Dra {
         self.claims.lock().owners()
     }
 
-    /// The prepared devices of each claim that the container uses, with their drivers.
+    /// Returns each of the container's claim references with the devices that are prepared for it. Each device comes with the name of its
+    /// driver.
     pub(super) fn devices<'a>(
         &self,
         pod: &'a Pod,

@@ -32,12 +32,13 @@ pub(super) use registry::Registry;
 
 const CHECKPOINT: &str = "device-plugins.json";
 const HEALTHY: &str = "Healthy";
-/// How long a plugin may be gone before its devices leave the Node's capacity, as the kubelet's. A pod waits as long for its devices.
+/// How long a device plugin may be absent before its devices are removed from the Node's capacity. The value is the same as the kubelet's.
+/// A pod waits equally long for its devices.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// How often the grace periods of plugins that are gone are checked.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
 
-/// How many devices a resource has.
+/// The number of devices that a device plugin provides for one resource, in total and healthy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub total: usize,
@@ -49,7 +50,7 @@ pub struct Capacity {
 /// The capacity of each extended resource, keyed by its name.
 pub type Capacities = BTreeMap<String, Capacity>;
 
-/// Why a container does not get a plugin's devices, in the kubelet's words.
+/// The reason why a device plugin's devices cannot be allocated to a container. The messages match the kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub enum AllocateError {
     #[error("cannot allocate unregistered device {0}")]
@@ -137,14 +138,16 @@ impl State {
         self.resources.iter().map(capacity).collect()
     }
 
-    /// The plugin of a resource, and its healthy devices.
+    /// Returns the endpoint of the device plugin for the resource `name`, and the ids of its healthy devices. Fails if no plugin is
+    /// registered for the resource.
     fn registered(&self, name: &str) -> Result<(Arc<Endpoint>, Ids), AllocateError> {
         let resource = self.resources.get(name).filter(|r| r.gone_since.is_none());
         let found = resource.and_then(|r| Some((r.endpoint.clone()?, r.healthy())));
         found.ok_or_else(|| AllocateError::Unregistered(name.into()))
     }
 
-    /// Returns the container's limits that device plugins serve. They are recorded, so that the resources stay known while the pod waits.
+    /// Returns a device request for each of the container's resource limits that a device plugin serves. The requests are also recorded, so
+    /// that their resources are not forgotten while the pod waits for devices.
     fn requests<'a>(&mut self, pod: &'a Pod, container: &'a Container) -> Vec<Request<'a>> {
         let limits = container.resources.iter().flat_map(|r| &r.limits);
         let mut requests = Vec::new();
@@ -165,7 +168,8 @@ impl State {
         requests
     }
 
-    /// Empties the resources whose grace period is over, and forgets those that the Node shows as empty and no pod asks for.
+    /// Removes all devices of each resource whose plugin has been gone for the whole grace period. Forgets such a resource entirely once
+    /// the Node shows no capacity for it and no pod requests it.
     fn expire(&mut self, node: &Node) {
         let shown = node.status.as_ref().and_then(|s| s.capacity.as_ref());
         self.resources.retain(|name, resource| {
@@ -288,7 +292,7 @@ impl DevicePlugins {
         }
     }
 
-    /// Allocates the devices of all containers, in the order of their start.
+    /// Allocates devices for all containers of the pod, in the order in which the containers start.
     pub(super) async fn allocate(&self, pod: &Pod) -> Result<(), AllocateError> {
         let mut requests = Vec::new();
         for container in spec::all_containers(pod) {
@@ -340,8 +344,8 @@ impl DevicePlugins {
         endpoint.allocate(ids).await
     }
 
-    /// Returns the settings that the plugins add to a container that is about to start. As with a kubelet, a container that restarts needs
-    /// no plugin.
+    /// Returns the settings that the device plugins add to a container that is about to start. As with a kubelet, a container can restart
+    /// even while its plugin is not running.
     pub(super) async fn pre_start(
         &self,
         pod: &Pod,
@@ -375,7 +379,7 @@ impl DevicePlugins {
         self.state.lock().assignments.owners()
     }
 
-    /// A container's devices, by resource.
+    /// Returns the ids of the devices that are assigned to a container, keyed by resource name.
     pub(super) fn device_ids(
         &self,
         uid: &str,

@@ -1,4 +1,5 @@
-//! Each container carries its devices in an annotation. At its start, the agent trusts the running containers over its checkpoints.
+//! Recovers device allocations from the running containers, each of which lists its devices in an annotation. When the agent starts, these
+//! annotations take precedence over its checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ struct Record {
 }
 
 impl Devices {
-    /// The annotation for a container that is about to be created; none if it has no devices.
+    /// Returns the key and value of the annotation that records the devices and resource claims of a container that is about to be created.
+    /// Returns `None` if there are none to record.
     pub(super) fn annotation(&self, pod: &Pod, container: &Container) -> Option<(String, String)> {
         let record = Record {
             resources: self.plugins.device_ids(spec::uid(pod), &container.name),

@@ -1,4 +1,4 @@
-//! The settings that device plugins and DRA drivers add to a container so that it can use its devices. Pure.
+//! The settings that device plugins and DRA drivers add to a container so that it can use its devices. This module does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/pod_devices.go`.
 
@@ -117,7 +117,8 @@ impl RunOptions {
         })
     }
 
-    /// Puts the variables before the container's own, so that its command can refer to them.
+    /// Inserts the devices' environment variables into `environment` before the container's own variables, so that the container's command
+    /// can refer to them. A variable that the container sets itself is not inserted.
     pub fn add_environment(&self, environment: &mut Vec<(String, String)>) {
         let mut added = self.envs.clone();
         added.retain(|name, _| environment.iter().all(|(own, _)| own != name));

@@ -1,4 +1,4 @@
-//! The evicted pods whose cleanup could not be awaited, and the resources that they will still free. Pure.
+//! Tracks the evicted pods whose cleanup is still pending, and the resources that their cleanup will free. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -24,7 +24,7 @@ pub(super) struct Eviction {
     pub(super) signal: &'static str,
     pub(super) message: String,
     pub(super) annotations: BTreeMap<String, String>,
-    /// The grace period of the eviction; with `None` the pod gets its own.
+    /// The grace period of the eviction, or `None` to use the pod's own termination grace period.
     pub(super) grace_period: Option<Duration>,
     /// Whether the node, and not the pod, is the cause. A Job then need not count the eviction as a failure.
     pub(super) is_disruption: bool,

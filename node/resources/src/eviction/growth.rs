@@ -1,4 +1,5 @@
-//! Detects pods that write so fast that the node cannot wait for garbage collection, or for an evicted pod's cleanup. Pure.
+//! Detects when pods fill the disk so fast that the node cannot wait for garbage collection, or for an evicted pod's cleanup. It does no
+//! I/O.
 
 use std::time::Instant;
 
@@ -6,7 +7,7 @@ use super::rank::negligible;
 use super::rules::Shortage;
 use super::trend::Trend;
 
-/// The growth of the pods' disk usage during one wait for garbage collection or for a cleanup.
+/// Tracks how the pods' disk usage grows while eviction waits for one garbage collection or cleanup to finish.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     trend: Trend,
@@ -14,7 +15,8 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Records the pods' current disk usage. Returns true if they are about to use up half of the threshold.
+    /// Records `used`, the pods' current disk usage. Returns true if it grows so fast that the available amount will soon fall below half
+    /// of the eviction threshold.
     pub(super) fn is_too_fast(&mut self, now: Instant, used: u64, shortage: &Shortage) -> bool {
         self.trend.observe(now, u64::MAX - used);
         let lowest = self.lowest.map_or(used, |lowest| lowest.min(used));

@@ -1,5 +1,5 @@
-//! Evicts pods that exceed their own limits of storage: of an `emptyDir`, of the pod, of a container. Only pods with a limit are
-//! measured.
+//! Evicts pods that exceed their own storage limits: the limit of an `emptyDir`, of the whole pod, or of a container. Only pods with a
+//! limit are measured.
 //!
 //! Upstream: `localStorageEviction` in `pkg/kubelet/eviction/eviction_manager.go`.
 
@@ -65,7 +65,8 @@ pub(super) fn has_limit(pod: &Pod) -> bool {
     volume_limits(pod).next().is_some() || container_limits(pod).next().is_some()
 }
 
-/// The first limit that the pod exceeds, in the kubelet's order. Pure.
+/// Returns the eviction for the first ephemeral storage limit that the pod exceeds, or `None` if it exceeds none. The limits are checked in
+/// the kubelet's order. It does no I/O.
 pub(super) fn exceeded(Storage { pod, files }: &Storage) -> Option<Eviction> {
     let is_above = |owner: Option<Owner>, limit: i64| {
         let counts = |of: &Owner| owner.as_ref().is_none_or(|owner| owner == of);

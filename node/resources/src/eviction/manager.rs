@@ -1,4 +1,5 @@
-//! The loop of one node condition: observe, collect garbage, evict one pod, wait until what it used is free, and observe again.
+//! The eviction loop for one node pressure condition. It observes the signals, collects garbage, evicts one pod, waits until that pod's
+//! resources are free, and observes again.
 //!
 //! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
 
@@ -25,9 +26,10 @@ use super::rules::{Kind, Rules, Shortage};
 use super::trend::{Interval, MAX_INTERVAL, MIN_INTERVAL};
 use super::{Conditions, Pressure, limits, measure, metrics, rank};
 
-/// How long an evicted pod may take beyond its grace period before the next is chosen, as for the kubelet.
+/// How long to wait for an evicted pod's cleanup, beyond its grace period, before the next pod is chosen for eviction. The kubelet waits
+/// for the same time.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the garbage collection may take before pods are evicted beside it.
+/// How long eviction waits for garbage collection to free space. After that, pods are evicted while the collection continues.
 const GC_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for disk space to be freed, since containerd deletes the files of layers in the background after it has responded.
 const DISK_SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +42,7 @@ pub(super) struct Manager {
     pub(super) evictor: Evictor,
     pub(super) collector: Collector,
     pub(super) conditions: Conditions,
-    /// Wakes the check of pods' own limits.
+    /// Notified when free disk space drops noticeably. It wakes the task that checks pods against their own ephemeral storage limits.
     pub(super) disk_fills: Arc<Notify>,
 }
 
@@ -54,7 +56,8 @@ struct Loop {
     /// The free bytes of the node's disk at the last observation.
     disk_free: u64,
     collection: Option<JoinHandle<()>>,
-    /// The evicted pods whose cleanup could not be awaited. They are not chosen again during this shortage.
+    /// The evicted pods whose cleanup the eviction loop stopped waiting for. They are not chosen for eviction again while the current
+    /// resource shortage lasts.
     not_awaited: Cleanups,
 }
 
@@ -177,7 +180,7 @@ impl Loop {
         }
     }
 
-    /// Waits as long as the pods that are already evicted will together free enough.
+    /// Waits while the already evicted pods that are still being cleaned up are expected to free enough to end the shortage of `signal`.
     async fn await_cleanups(&mut self, signal: Signal) {
         let pods = self.manager.evictor.pods.clone();
         let is_running = |uid: &str| pods.reclaimed(uid).now_or_never().is_none();
@@ -245,7 +248,8 @@ impl Loop {
         }
     }
 
-    /// Returns whether pods are about to fill the disk, and the space that the `evicted` pod releases will not end the shortage.
+    /// Returns whether the pods are about to fill the disk while the shortage continues, even after the space of the `evicted` pod is
+    /// freed.
     async fn pods_fill_disk(
         &self,
         signal: Signal,
@@ -326,8 +330,8 @@ impl Loop {
         Some(())
     }
 
-    /// Evicts a pod, and waits until what it used is free. If the shortage gets worse meanwhile, the pod gets less time.
-    /// The wait ends early if other pods would fill the disk during it.
+    /// Evicts a pod, and waits until the resources that it used are free. If the shortage gets worse meanwhile, the pod's grace period is
+    /// shortened. The wait ends early if other pods would fill the disk in the meantime.
     async fn evict(&mut self, signal: Signal, victim: &Candidate, eviction: Eviction) {
         let (evictor, pod) = (self.manager.evictor.clone(), &victim.pod);
         let own = Duration::from_secs(spec::grace_period_seconds(pod).unsigned_abs());

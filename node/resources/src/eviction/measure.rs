@@ -1,5 +1,5 @@
-//! Measures the current usage of pods. The runtime's numbers for writable layers are up to 10 s old, and those of `/stats/summary` a
-//! minute, so by them a pod that has just filled the disk would use nothing.
+//! Measures the current resource usage of pods for eviction. Cached numbers are not used: the runtime's numbers for writable layers are up
+//! to 10 s old and those of `/stats/summary` up to a minute, so a pod that has just filled the disk could appear to use nothing.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
@@ -24,12 +24,12 @@ use crate::stats::volumes;
 use crate::stats::volumes::{Size, size_of};
 
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an eviction waits for the names of containers, which only its message needs.
+/// How long an eviction waits to look up container names. The names are needed only for the eviction message.
 const NAMES_TIMEOUT: Duration = Duration::from_millis(100);
 /// The entries of a pod's directory that containers can write besides its volumes: the hosts file and termination messages.
 const POD_FILES: [&str; 2] = ["etc-hosts", "containers"];
 
-/// The owner of a part of a pod's ephemeral storage.
+/// What a part of a pod's ephemeral storage usage is attributed to: the pod itself, one of its volumes, or one of its containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Owner {
     Pod,
@@ -38,7 +38,7 @@ pub(super) enum Owner {
     Container(String),
 }
 
-/// A part of a pod's ephemeral storage.
+/// The disk usage of one part of a pod's ephemeral storage, such as a volume or a container.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) owner: Owner,
@@ -92,7 +92,7 @@ pub(super) fn in_cgroup(deps: &Dependencies, pod: Arc<Pod>, resource: Resource) 
     Candidate::new(pod, used.unwrap_or(0))
 }
 
-/// Adds the memory of the pod's containers.
+/// Measures the memory usage of each container of the eviction candidate's pod, and adds it to `candidate.containers`.
 pub(super) async fn add_container_memory(deps: &Dependencies, candidate: &mut Candidate) {
     let selector = [(labels::POD_UID, spec::uid(&candidate.pod))];
     let listed = timeout(NAMES_TIMEOUT, deps.cri.list_containers(&selector)).await;

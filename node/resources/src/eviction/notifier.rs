@@ -13,8 +13,8 @@ use std::path::Path;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-/// The number of equal parts into which the usage thresholds of cgroup v1 divide the node's memory. The thresholds never move, since
-/// setting one waits for all CPUs.
+/// The number of equal parts into which the node's memory is divided by the usage thresholds that are registered with cgroup v1. The
+/// thresholds are never moved, because the kernel waits for all CPUs when one is set.
 const MARKS: u64 = 16;
 
 /// A file descriptor that becomes readable when the memory cgroup sends a notification.

@@ -20,7 +20,7 @@ const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Observer {
     deps: Arc<Dependencies>,
-    /// Where the runtime keeps images and writable layers, once it has said so.
+    /// The directory in which the runtime keeps images and writable layers, or `None` until the runtime has reported it.
     image_fs: Option<PathBuf>,
 }
 
@@ -50,7 +50,8 @@ impl Observer {
         }
     }
 
-    /// The root of the cgroups that the agent sees, and the cgroup of all pods. In a container, the root has the container's limits.
+    /// Returns the root cgroup that the agent sees, and the cgroup of all pods. If the agent runs in a container, the root cgroup has the
+    /// container's limits.
     pub(super) fn groups(&self) -> [Group; 2] {
         let cgroups = &self.deps.cgroups;
         ["/".to_owned(), cgroups.path(&Cgroup::Pods)].map(|path| Group::new(cgroups, path))

@@ -1,4 +1,4 @@
-//! Chooses the pod to evict for a shortage, and builds the eviction's message. Pure.
+//! Chooses the pod to evict when the node is short of a resource, and builds the eviction's message. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/eviction/helpers.go`.
 
@@ -58,7 +58,7 @@ pub(super) fn victim(shortage: &Shortage, candidates: Vec<Candidate>) -> Option<
     candidates.min_by_key(rank)
 }
 
-/// The message of the pod's status and Event, and the Event's annotations.
+/// Explains the eviction of `victim`. Returns the message for the pod's status and Event, and the annotations for the Event.
 pub(super) fn explain(
     shortage: &Shortage,
     victim: &Candidate,

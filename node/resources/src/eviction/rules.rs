@@ -1,4 +1,5 @@
-//! Tracks which eviction thresholds are met and since when, and which of them calls for an eviction now. Pure; the clock is an argument.
+//! Tracks which eviction thresholds are met and since when, and which of them requires an eviction now. It does no I/O, and the caller
+//! passes the current time.
 //!
 //! Upstream: `synchronize` in `pkg/kubelet/eviction/eviction_manager.go`.
 
@@ -10,8 +11,8 @@ use node_core::thresholds::{Amount, Resource, Signal, Supply};
 use super::Pressure;
 use super::trend::{Interval, MAX_INTERVAL, STEADY_INTERVAL, Trend};
 
-/// The amounts that a master keeps free for its store, regardless of its settings. For the disk it is twice the amount below which the
-/// store refuses writes.
+/// The memory, disk space and inodes that eviction keeps free for the store on a master, regardless of the master's settings. The disk
+/// threshold is twice the free space below which the store refuses writes.
 const STORE_THRESHOLDS: [(Signal, u64); 3] = [
     (Signal::Memory, 50 << 20),
     (Signal::NodeFs, 128 << 20),
@@ -22,20 +23,21 @@ const STORE_THRESHOLDS: [(Signal, u64); 3] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Hard,
-    /// One of [`STORE_THRESHOLDS`]. It is a hard threshold, but spares pods whose eviction would free almost nothing.
+    /// One of [`STORE_THRESHOLDS`], which keep resources free for a master's store. It is a hard threshold, but does not evict pods whose
+    /// eviction would free almost nothing.
     Store,
     /// A soft threshold with its grace period.
     Soft(Duration),
 }
 
-/// A threshold that calls for an eviction.
+/// An eviction threshold that has been crossed, so that a pod must be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Shortage {
     pub(super) signal: Signal,
     pub(super) kind: Kind,
     pub(super) threshold: u64,
     pub(super) available: u64,
-    /// Whether half of the threshold will be used up before a pod can terminate gracefully.
+    /// Whether the available amount will fall below half of the eviction threshold before a pod can terminate gracefully.
     pub(super) is_urgent: bool,
 }
 
@@ -52,7 +54,7 @@ struct Rule {
     is_due: bool,
 }
 
-/// The thresholds of one node condition.
+/// The eviction thresholds that belong to one node condition, such as `MemoryPressure`.
 #[derive(Debug)]
 pub(super) struct Rules {
     all: Vec<Rule>,
@@ -108,7 +110,8 @@ impl Rules {
         }
     }
 
-    /// Updates the thresholds with the current free amounts. A signal that cannot be measured counts as not short.
+    /// Updates the state of each eviction threshold from the free amount that `observe` reports for its signal. If a signal cannot be
+    /// measured, its thresholds count as not met.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -138,7 +141,7 @@ impl Rules {
         self.all.iter().any(|rule| rule.met_since.is_some()) || self.last_met.is_some_and(is_recent)
     }
 
-    /// The thresholds that call for an eviction, the most pressing first.
+    /// Returns a shortage for each threshold that currently requires an eviction, the most pressing first.
     pub(super) fn shortages(&self) -> impl Iterator<Item = Shortage> {
         self.all.iter().filter(|r| r.is_due).filter_map(|rule| {
             let Supply { free, all } = rule.supply?;
@@ -154,12 +157,13 @@ impl Rules {
         })
     }
 
-    /// The most pressing shortage of a signal.
+    /// Returns the most urgent shortage among the thresholds of this eviction signal, or `None` if none of them calls for an eviction.
     pub(super) fn shortage_of(&self, signal: Signal) -> Option<Shortage> {
         self.shortages().find(|shortage| shortage.signal == signal)
     }
 
-    /// Returns the interval until the next observation, so that no threshold is overshot by much.
+    /// Returns how long to wait before the eviction signals are measured again. The interval is short enough that no threshold is overshot
+    /// by much.
     pub(super) fn interval(&self) -> Interval {
         let of_rule = |rule: &Rule| {
             let Supply { free, all } = rule.supply?;

@@ -1,4 +1,5 @@
-//! The decisions of eviction: thresholds over time, intervals, the order of pods, messages, and pods' own limits.
+//! Tests of eviction decisions: thresholds over time, observation intervals, the order in which pods are evicted, messages, and pods' own
+//! limits.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,8 @@ impl Node {
         }
     }
 
-    /// Observes at `time` that `free` is left of `signal`. Returns whether the node is under pressure, and its most pressing shortage.
+    /// Reports to the eviction rules that the amount `free` of `signal` is available at `time` after the start. Returns whether the node is
+    /// then under pressure, and its most urgent shortage.
     fn at(&mut self, time: Duration, signal: Signal, free: u64) -> (bool, Option<Shortage>) {
         let (now, all) = (self.start + time, 100_000 * MIB);
         let observe = |asked| (asked == signal).then_some(Supply { free, all });
@@ -44,8 +46,8 @@ impl Node {
         (self.rules.is_under_pressure(now), shortage)
     }
 
-    /// Checks a sequence of observations. Each row has the seconds, the free MiB, the expected node condition, and the kind of threshold
-    /// that should evict.
+    /// Checks a sequence of observations of `signal`. Each row has the time in seconds, the free MiB, whether the node should report
+    /// pressure, and the kind of threshold that should cause an eviction, if any.
     fn goes(mut self, signal: Signal, rows: &[(u64, u64, bool, Option<Kind>)]) {
         for &(seconds, free, is_under_pressure, kind) in rows {
             let (pressure, shortage) = self.at(Duration::from_secs(seconds), signal, free * MIB);
@@ -132,8 +134,8 @@ fn node_with_steady_usage_is_observed_rarely() {
 }
 
 proptest! {
-    /// Checks that a memory leak is detected soon after it crosses the threshold, whenever it begins and for any rate up to the assumed
-    /// rate.
+    /// Checks that a memory leak is detected soon after the available memory falls below the eviction threshold. This must hold whenever
+    /// the leak begins, and for any leak rate up to the maximum that the eviction manager assumes.
     #[test]
     fn memory_leak_is_detected_soon_after_it_crosses_the_threshold(
         free in 1200..50_000u64,
@@ -243,7 +245,8 @@ fn eviction_message_names_the_containers_that_exceed_their_requests() {
     assert_eq!(json!(annotations), expected);
 }
 
-/// Builds a pod's storage from its MiB in an emptyDir on device 1, and in the layers of two containers on device 2.
+/// Builds a pod's storage usage from three sizes in MiB: `volume` for an emptyDir on device 1, and `a` and `b` for the layers of two
+/// containers on device 2.
 fn storage(pod: &Arc<Pod>, [volume, a, b]: [u64; 3]) -> Storage {
     let files = [
         (Owner::Volume("v".into()), 1, volume),
@@ -304,7 +307,7 @@ fn each_ephemeral_storage_limit_of_a_pod_is_enforced() {
 }
 
 #[test]
-fn wait_for_cleanup_ends_early_only_if_pods_are_about_to_fill_the_disk() {
+fn wait_for_an_evicted_pods_cleanup_ends_early_only_if_pods_are_about_to_fill_the_disk() {
     // The pods' usage in MiB, second by second, and what is free of a threshold of 200 MiB.
     for (usage, free, expected) in [
         ([10, 30, 50], 150, true),
@@ -330,7 +333,7 @@ fn wait_for_cleanup_ends_early_only_if_pods_are_about_to_fill_the_disk() {
 }
 
 #[test]
-fn pending_cleanups_of_evicted_pods_count_against_the_shortage_until_done_or_stuck() {
+fn space_that_evicted_pods_will_free_reduces_the_shortage_until_cleanup_ends_or_times_out() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(30);
     let cleanup = || cleanups::Cleanup {

@@ -1,6 +1,7 @@
-//! Tracks how fast an eviction signal falls, to decide when to observe it again and whether a pod can be given time to terminate. Pure.
+//! Tracks how fast an eviction signal falls, to decide when to observe it again and whether a pod can be given time to terminate. It does
+//! no I/O.
 //!
-//! The kubelet checks every 10 s, in which one process can fill a small machine.
+//! The kubelet observes the signals only every 10 s, which is enough time for one process to exhaust a small machine.
 
 use std::time::{Duration, Instant};
 
@@ -28,9 +29,9 @@ fn assumed_rate(resource: Resource) -> u64 {
 /// The range of times at which to observe the signals again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interval {
-    /// The time before which no threshold can be reached.
+    /// The shortest time from now in which an eviction threshold could be reached.
     pub(super) earliest: Duration,
-    /// The time of the next observation, unless the kernel sends a notification first.
+    /// The time until the next observation of the eviction signals, unless the kernel sends a notification first.
     pub(super) latest: Duration,
 }
 
@@ -54,7 +55,8 @@ impl Interval {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trend {
     last: Option<(Instant, u64)>,
-    /// The consumption rate in units per second. It halves with each observation at which less was consumed.
+    /// The estimated consumption rate in units per second. Each observation sets it to the observed rate, but it falls by at most half per
+    /// observation.
     rate: u64,
 }
 
@@ -71,7 +73,8 @@ impl Trend {
         self.last = Some((now, free));
     }
 
-    /// Returns when to observe a signal again that is `headroom` above its threshold.
+    /// Returns the earliest and the latest delay after which an eviction signal should be measured again. `headroom` is how far the signal
+    /// is above its threshold.
     pub(super) fn interval(&self, resource: Resource, headroom: u64) -> Interval {
         let fastest = assumed_rate(resource).max(self.rate.saturating_mul(2));
         let seconds = (headroom as f64 / fastest as f64).min(MAX_INTERVAL.as_secs_f64());

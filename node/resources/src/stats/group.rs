@@ -91,7 +91,7 @@ impl Group {
         }
     }
 
-    /// The group of a container or sandbox below that of its pod.
+    /// Returns the cgroup of the container or sandbox `id`. `self` must be the cgroup of its pod.
     pub fn container(&self, id: &str) -> Group {
         let name = if self.path.ends_with(".slice") {
             format!("cri-containerd-{id}.scope")
@@ -116,7 +116,7 @@ impl Group {
         })
     }
 
-    /// CPU usage, throttling and limits.
+    /// Returns the cgroup's CPU usage, throttling statistics and CPU limits.
     pub fn cpu_stats(&self) -> Option<CpuStats> {
         let total = self.cpu_time()?;
         let stat = Flat::read(&self.cpu.join("cpu.stat")).unwrap_or_default();
@@ -201,7 +201,7 @@ impl Group {
         })
     }
 
-    /// Reads and writes of each disk.
+    /// Returns the cgroup's read and write statistics for each disk.
     pub fn disks(&self) -> Vec<Disk> {
         if let Some(stat) = text(&self.blkio.join("io.stat")) {
             return stat.lines().filter_map(disk_v2).collect();
@@ -271,7 +271,7 @@ fn number(path: &std::path::Path) -> Option<u64> {
     text(path)?.parse().ok()
 }
 
-/// A file of `name number` lines.
+/// The text of a cgroup file in which each line has a name and a number.
 #[derive(Default)]
 struct Flat(String);
 

@@ -1,4 +1,5 @@
-//! How long the processes of a cgroup waited for a resource: the kernel's pressure stall information, which cgroup v2 has.
+//! Reads the kernel's pressure stall information, which says how long the processes of a cgroup waited for a resource. It is available with
+//! cgroup v2.
 
 use std::path::Path;
 
@@ -47,7 +48,7 @@ impl Pressure {
         })
     }
 
-    /// Returns the kernel's own values in the format of `/stats/summary`.
+    /// Returns the pressure stall information (PSI), with the values as the kernel reports them, in the JSON format of `/stats/summary`.
     pub fn json(&self) -> Value {
         let one = |stall: Stall| json!({"total": stall.total, "avg10": stall.avg10, "avg60": stall.avg60, "avg300": stall.avg300});
         json!({"some": one(self.some), "full": one(self.full)})

@@ -13,7 +13,7 @@ use crate::host;
 /// The length of a clock tick in `/proc`, in nanoseconds.
 const TICK: u64 = 10_000_000;
 
-/// A process by its id.
+/// A process, identified by its PID.
 #[derive(Debug, Clone, Copy)]
 pub struct Process(u32);
 
@@ -29,7 +29,7 @@ impl Process {
         (id > 0).then_some(Process(id))
     }
 
-    /// Fields of `/proc/ID/stat`, numbered as in proc(5).
+    /// Reads the fields with the given `numbers` from the process's `/proc/ID/stat`. The fields are numbered as in proc(5).
     fn stat<const N: usize>(self, numbers: [usize; N]) -> Option<[u64; N]> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0)).ok()?;
         // The name in parentheses may hold anything; the third field follows.
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_process_behind_a_socket_is_found_and_measured() {
+    async fn process_that_listens_at_a_socket_is_found_and_its_usage_is_measured() {
         let directory = tempfile::tempdir().expect("a directory");
         let socket = directory.path().join("socket");
         assert!(Process::listening_at(&socket).await.is_none());

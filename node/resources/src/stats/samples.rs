@@ -9,7 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-/// The preferred window for CPU rates, which would jump over a shorter one. The baseline is the newest sample of at least this age.
+/// The preferred time window for computing CPU usage rates, which would fluctuate too much over a shorter window. A rate is computed from
+/// the newest sample that is at least this old.
 const PREFERRED_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 /// The age after which a CPU sample is discarded, since it says nothing about current usage.
 const MAX_SAMPLE_AGE: SignedDuration = SignedDuration::from_secs(60);
@@ -18,11 +19,11 @@ pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
 /// The maximum number of CPU samples that are kept.
 const SAMPLES_LIMIT: usize = 16;
 
-/// Nanoseconds of CPU time, by container id; the node's own by [`NODE`].
+/// The CPU time used, in nanoseconds, keyed by container id. The CPU time of the whole node is under the key [`NODE`].
 pub type Counters = HashMap<String, u64>;
 /// The key of the whole node's CPU counter among those of the containers.
 pub const NODE: &str = "";
-/// The system container of all pods together.
+/// The name of the system container that represents all pods together in the node's statistics.
 pub const PODS: &str = "pods";
 
 /// A sample of the CPU time counters at one moment.
@@ -32,7 +33,7 @@ pub struct Sample {
     pub counters: Counters,
 }
 
-/// The average CPU usage over a window.
+/// The average CPU usage over a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// The CPU usage in billionths of a core.

@@ -1,4 +1,5 @@
-//! Resource usage of running pods: from their cgroups, or from the runtime where it keeps them elsewhere (virtual machines).
+//! Reads the resource usage of running pods from their cgroups. For pods that the container runtime runs outside those cgroups (in virtual
+//! machines), it asks the runtime.
 
 use std::collections::HashMap;
 
@@ -20,9 +21,10 @@ pub struct Usage {
     pub pods: Vec<Pod>,
     pub node: Group,
     pub all_pods: Group,
-    /// The processes of the system containers other than that of all pods, each with its name.
+    /// The processes that are reported as the system containers `kubelet` and `runtime`, each with that name. The system container for all
+    /// pods is in `all_pods`.
     pub system: Vec<(&'static str, Process)>,
-    /// The runtime's statistics by container, which are requested only where they are needed.
+    /// The container runtime's statistics, by container. They are requested from the runtime only when they are needed.
     runtime: HashMap<String, cri::ContainerStats>,
     /// The volumes of each pod, keyed by pod uid.
     volumes: HashMap<String, Vec<Volume>>,
@@ -104,7 +106,8 @@ impl Usage {
         self.node.cpu_time().unwrap_or_else(host::busy_time)
     }
 
-    /// CPU time now: of the node, of system containers by name, of each pod by its uid, of each container by its id.
+    /// Takes a sample of the cumulative CPU times of the node, of the system containers (keyed by name), of each pod (keyed by UID) and of
+    /// each container (keyed by id).
     fn sample(&self) -> Sample {
         let mut counters = Counters::from([(NODE.to_owned(), self.node_time())]);
         let system = self.system.iter().map(|(name, p)| (*name, p.cpu_time()));

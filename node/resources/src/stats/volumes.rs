@@ -23,7 +23,7 @@ const STATS_TTL: Duration = Duration::from_secs(60);
 const UNUSED_TTL: Duration = Duration::from_secs(600);
 /// The time after which a directory is measured again if its previous measurement has not finished.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How long a request waits for sizes that are being counted.
+/// How long a statistics request waits for volume sizes that are still being measured.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The plugins whose volumes report their own usage.
@@ -54,7 +54,7 @@ impl std::iter::Sum for Size {
 #[derive(Debug, Clone)]
 pub struct Volume {
     pub name: String,
-    /// The PersistentVolumeClaim behind it.
+    /// The name of the PersistentVolumeClaim that the volume belongs to, if any.
     pub claim: Option<String>,
     /// Whether the volume counts towards the pod's ephemeral storage.
     pub ephemeral: bool,
@@ -73,7 +73,7 @@ type Measurement = (Instant, Option<Size>);
 #[derive(Debug, Clone, Default)]
 pub struct Sizes(Arc<Mutex<HashMap<PathBuf, Measurement>>>);
 
-/// The volumes of all pods, by the pods' uids.
+/// Returns the volumes of all pods with their measured usage, keyed by pod UID.
 pub(super) async fn volumes(provider: &Provider) -> HashMap<String, Vec<Volume>> {
     let pods = provider.pods.list();
     let mut all: HashMap<String, Vec<Volume>> = pods
@@ -97,7 +97,7 @@ pub(super) async fn volumes(provider: &Provider) -> HashMap<String, Vec<Volume>>
     all
 }
 
-/// A volume with usage reported by its driver.
+/// Builds the statistics of a volume from the usage that its CSI driver reported. Returns `None` if the driver reported none.
 fn by_driver(published: Published) -> Option<Volume> {
     let usage = published.usage;
     if usage == Usage::default() {
@@ -157,7 +157,8 @@ pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
 }
 
 impl Sizes {
-    /// Fills in the sizes of these volumes, as far as they are known in time.
+    /// Sets the sizes of these volumes from the cache, after measuring those that are due. It waits only a limited time for the
+    /// measurements, so a size may remain unknown.
     async fn fill(&self, volumes: &mut [&mut Volume]) {
         let due = self.due(volumes.iter().map(|v| v.path.as_path()), Instant::now());
         if !due.is_empty() {

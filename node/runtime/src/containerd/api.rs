@@ -101,7 +101,7 @@ struct List {
     items: Vec<Vec<u8>>,
 }
 
-/// The request of any containerd call that is used here, each of which has at most two strings.
+/// The request message for all containerd calls that this module makes. Each of these calls has at most two string fields.
 #[derive(Clone, PartialEq, Message)]
 struct Arguments {
     #[prost(string, tag = "1")]
@@ -163,7 +163,8 @@ impl Api {
         }
     }
 
-    /// Calls a method of containerd and returns the items of all responses. On the wire, a unary call is a stream of one message.
+    /// Calls a method of containerd and returns the items of all responses. `first` and `second` are the request's string fields 1 and 2.
+    /// Unary methods work too, because on the wire a unary response is a stream of one message.
     async fn call<T: Message + Default>(
         &self,
         method: &str,

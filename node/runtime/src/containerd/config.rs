@@ -1,6 +1,7 @@
-//! Xebec's own part of containerd's configuration: a pure function of the paths, the options and what the machine offers.
+//! Builds the part of containerd's configuration that Xebec itself provides. It is a pure function of the paths, the options and what is
+//! available on the machine.
 //!
-//! It must not know how containerd is started.
+//! This module must not know how containerd is started.
 
 use std::path::{Path, PathBuf};
 
@@ -154,7 +155,7 @@ fn has_capability(status: &str, bit: u32) -> bool {
         .is_some_and(|mask| mask & (1 << bit) != 0)
 }
 
-/// The table at `path`, which is created if it is missing, or if something else is there.
+/// Returns the nested table at `path`. A missing table is created, and a value of another type is replaced by an empty table.
 pub(super) fn table_at<'a>(table: &'a mut Table, path: &[&str]) -> &'a mut Table {
     path.iter().fold(table, |table, key| {
         let value = table.entry(*key).or_insert_with(|| Table::new().into());
@@ -169,8 +170,8 @@ pub(super) fn path_value(path: &Path) -> Value {
     path.to_string_lossy().into_owned().into()
 }
 
-/// The configuration without the operator's files. Version 2 is understood by containerd 1.3 to 2.x, and each ignores the keys and
-/// plugins that came later.
+/// Returns containerd's configuration, before the operator's files are merged into it. It is in version 2 of the format, which containerd
+/// 1.3 to 2.x understand. Each of those releases ignores the keys and plugins that were added after it.
 pub(super) fn base(
     paths: &Paths,
     facts: &MachineFacts,
@@ -264,7 +265,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn containerd_config_follows_the_machine_and_the_options() {
+    fn containerd_config_reflects_the_machines_capabilities_and_the_agents_options() {
         let paths = paths("/var/lib/xe\"bec/agent").expect("short path");
         let cri = |facts: &MachineFacts, selinux, snapshotter| {
             let mut options = Options::default();

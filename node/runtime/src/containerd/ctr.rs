@@ -1,4 +1,5 @@
-//! Runs `ctr`, containerd's own client, for work that takes many calls of its API: imports, unpacking, removing a task.
+//! Runs `ctr`, containerd's command-line client, for work that would take many calls to containerd's API: importing images, unpacking them,
+//! and removing a task.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -14,7 +15,8 @@ use crate::containerd::NAMESPACE;
 /// How much of `ctr`'s error output is passed on.
 const MAX_REASON_BYTES: usize = 500;
 
-/// Returns the environment variables with which `ctr` and `crictl` use an agent's containerd, or `None` if that has no socket.
+/// Returns the environment variables that point `ctr` and `crictl` at an agent's containerd, or `None` if containerd's socket does not
+/// exist.
 pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsString)>> {
     let folder = agent_dir.join("containerd").canonicalize().ok()?;
     let socket = Some(folder.join(SOCKET)).filter(|socket| socket.exists())?;

@@ -1,6 +1,7 @@
-//! A link to the agent's containerd at containerd's usual socket path, where `crictl` and `ctr` look, while that path is free.
+//! Creates a symbolic link to the socket of the agent's containerd at containerd's default socket path, where `crictl` and `ctr` look for
+//! it. The link is created only if nothing else is at that path.
 //!
-//! Another containerd that starts later replaces the link with its socket, as it does any file there.
+//! Another containerd that starts later replaces the link with its own socket, as it would any file at that path.
 
 use std::path::Path;
 

@@ -15,7 +15,8 @@ use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
 pub(super) const MACHINE_FOLDER: &str = "/etc/containerd/conf.d";
 /// The plugin under which version 3 of the configuration format has the CRI settings that are not about images.
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
-/// The keys of version 3's images plugin that version 2 has in the CRI plugin, and the table that they are in there.
+/// The containerd configuration keys that are in the images plugin in configuration version 3, but in the CRI plugin in version 2. Each is
+/// given with the path of its table within version 2's CRI plugin.
 const IMAGE_KEYS: [(&str, &[&str]); 9] = [
     ("snapshotter", &["containerd"]),
     ("disable_snapshot_annotations", &["containerd"]),
@@ -194,9 +195,11 @@ fn merge(into: &mut Table, from: Table, prefix: &str) -> Result<(), DropInError>
 /// responds.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// The files that are left out for now, the last file first, each with the error of the last start that included it.
+    /// The drop-in files that are currently left out of containerd's configuration, in reverse file order. Each is paired with the error of
+    /// the last start of containerd that included it.
     suspects: Vec<(DropIn, String)>,
-    /// The files that were identified as the cause once. They get another chance, since containerd may have failed for a transient reason.
+    /// The drop-in files that have been identified once as the reason why containerd does not start. They are tried again, since containerd
+    /// may have failed for a transient reason.
     warned: Vec<DropIn>,
     /// The files that are left out until their text changes, each with its error.
     rejected: Vec<(DropIn, String)>,
@@ -212,7 +215,8 @@ impl Search {
         }
     }
 
-    /// Records that containerd responds. The file that was left out last is then the cause, and the others get another chance.
+    /// Records that containerd has started and responds. The drop-in file that was left out most recently is then taken to be the cause of
+    /// the failed starts. The other files that were left out are included again at the next start.
     pub(super) fn started(&mut self) {
         match self.suspects.pop() {
             None => self.warned.clear(),
@@ -326,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_ins_of_the_machines_own_containerd_only_add_runtimes() {
+    fn only_additional_runtimes_are_taken_from_the_drop_ins_of_the_hosts_own_containerd() {
         let text = r#"
             [plugins."io.containerd.grpc.v1.cri"]
             sandbox_image = "registry.k8s.io/pause:3.8"

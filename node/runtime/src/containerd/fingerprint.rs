@@ -21,7 +21,8 @@ const REGISTRY_VARIABLES: [&str; 8] = [
     "SSL_CERT_DIR",
 ];
 
-/// A containerd's fingerprint: `PART=HASH` for each part, separated by commas. The default value is outdated in every part.
+/// A fingerprint of a containerd setup, for detecting which of its parts have changed. It holds `PART=HASH` for each part, separated by
+/// commas. The default value is empty, so every part counts as outdated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Fingerprint(pub(super) String);
 

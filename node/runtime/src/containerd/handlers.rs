@@ -68,7 +68,7 @@ pub(super) fn found(find: impl Fn(&str) -> Option<PathBuf>) -> Vec<Handler> {
     KNOWN.into_iter().filter_map(one).collect()
 }
 
-/// The table `runtimes` of the configuration.
+/// Builds the TOML table `runtimes` of containerd's configuration, with one entry for each handler.
 pub(super) fn runtimes(handlers: &[Handler]) -> Table {
     let mut runtimes = Table::new();
     for handler in handlers {
@@ -89,12 +89,13 @@ pub(super) fn runtimes(handlers: &[Handler]) -> Table {
     runtimes
 }
 
-/// The handlers of a configuration, also those that drop-in files have added.
+/// Returns the names of the runtime handlers in a containerd configuration, including those that drop-in files have added.
 pub(super) fn names(config: &mut Table) -> BTreeSet<String> {
     table_at(config, &RUNTIMES).keys().cloned().collect()
 }
 
-/// Sets the node's cgroup driver on all handlers that have the option. Returns false if one of them names the other driver.
+/// Sets the node's cgroup driver on all runtime handlers in containerd's configuration that have the option `SystemdCgroup`. Returns
+/// `false` if one of them was set to the other driver.
 pub(super) fn set_cgroup_driver(config: &mut Table, systemd: bool) -> bool {
     let mut all_agree = true;
     for (_, runtime) in table_at(config, &RUNTIMES) {
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn installed_runtimes_become_handlers() {
+    fn each_installed_oci_runtime_is_configured_as_a_containerd_runtime_handler() {
         let all = found(|program| (program != "crun").then(|| format!("/bin/{program}").into()));
         let mut config = Table::new();
         *table_at(&mut config, &RUNTIMES) = runtimes(&all);

@@ -1,5 +1,5 @@
-//! Ends the shims of the agent's containerd that serve no container. A `RunPodSandbox` that is cancelled leaves one: when the agent
-//! is stopped during the call, and up to 0.3.0 whenever a starting pod was deleted.
+//! Terminates the shims of the agent's containerd that serve no container. Such a shim is left behind by a cancelled `RunPodSandbox` call.
+//! That happens when the agent is stopped during the call and, in Xebec 0.3.0 and earlier, whenever a starting pod was deleted.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_shims_of_pods_are_considered_for_the_sweep() {
+    fn only_shims_of_kubernetes_pods_are_candidates_for_the_removal_of_leaked_shims() {
         let id = "a".repeat(64);
         let counts = |program: &str, namespace: &str, id: &str| {
             let words = [

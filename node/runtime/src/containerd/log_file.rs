@@ -1,6 +1,6 @@
-//! containerd's log file: appended to by containerd itself, bounded by copying and truncating.
+//! Manages containerd's log file. containerd appends to the file itself, and the agent limits its size by copying and truncating it.
 //!
-//! containerd holds the file open, so that its output survives a death of this process; a pipe would not.
+//! containerd holds the file open, so that its output is still recorded if the agent's process dies. With a pipe it would be lost.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{Read, Seek, SeekFrom};

@@ -1,4 +1,5 @@
-//! Starts containerd, and finds the processes that an earlier run of the agent started. It must not know when to restart.
+//! Starts containerd, and finds the containerd processes that an earlier run of the agent started. This module must not decide when
+//! containerd is restarted.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -183,7 +183,7 @@ async fn change(cri: &Cri, pod: &Pod, logs: &Path) {
     assert!(seen.contains("sleep 4321"), "one sees the other: {seen}");
 }
 
-/// Service `ns/web` over all pods, and a headless `ns/pods`.
+/// Adds two Services with all `pods` as their endpoints to the cache: `ns/web`, which has a cluster IP, and the headless `ns/pods`.
 fn services(cache: &ServiceCache, pods: &[Pod]) {
     cache.change(|state| {
         for (name, ip) in [("web", "10.43.0.5"), ("pods", "None")] {
@@ -200,7 +200,7 @@ fn services(cache: &ServiceCache, pods: &[Pod]) {
     });
 }
 
-/// The runtime's tasks of one run of the agent.
+/// The container runtime tasks that one run of the agent has started, with the handles that the tests need.
 struct Agent {
     dir: PathBuf,
     cri: Cri,
@@ -311,7 +311,8 @@ async fn remove(cri: &Cri, pods: &[Pod]) {
     }
 }
 
-/// Kills and stops containerd, and restarts the supervisor: the same containers run on.
+/// Checks that the same containers keep running when containerd is killed, when it is frozen with SIGSTOP, and when its supervisor
+/// restarts. Returns the restarted agent.
 async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     let cri = agent.cri.clone();
     let state = async || {
@@ -493,7 +494,7 @@ fn on_a_node<F: Future<Output = ()> + 'static>(test: fn(PathBuf) -> F) {
 }
 
 #[test]
-fn two_pods_talk_through_a_service_and_outlive_containerd() {
+fn two_pods_talk_through_a_service_and_keep_running_when_containerd_is_killed() {
     on_a_node(road);
 }
 

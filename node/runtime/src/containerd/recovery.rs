@@ -1,7 +1,9 @@
-//! Finds where CRI's view differs from what containerd really has, as it does after a disk was full.
+//! Finds differences between the containers that containerd's CRI plugin lists and those that containerd really has. They occur after a
+//! disk was full.
 //!
-//! CRI leaves out a container whose status file it cannot write at its start, though the container runs. One whose creation failed
-//! may stay in containerd's database while its name is given out again; with two of one name containerd refuses to start.
+//! The CRI plugin omits a running container if it cannot write the container's status file at startup. A container whose creation failed
+//! may stay in containerd's database while its name is given to a new container. containerd refuses to start if two containers have the
+//! same name.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -31,7 +33,7 @@ pub(super) async fn unlisted(cri: &Cri) -> Result<Vec<String>, Status> {
     Ok(all.into_iter().map(|c| c.id).collect())
 }
 
-/// Whether CRI lists a container as running that has exited.
+/// Returns whether CRI still lists a container as running although its process has exited.
 pub(super) async fn has_unreported_exit(cri: &Cri) -> Result<bool, Status> {
     let mut running = cri.list_containers(&[]).await?;
     running.retain(|c| c.state() == ContainerState::ContainerRunning);
@@ -69,8 +71,8 @@ pub async fn remove_container(cri: &Cri, id: &str) -> Result<(), Status> {
     }
 }
 
-/// Whether a removal failed for a task that CRI does not know. A `StartContainer` that was cancelled leaves one, which holds the
-/// container's volumes for ever.
+/// Returns whether a container's removal failed because containerd runs a task for it that CRI does not know. A cancelled `StartContainer`
+/// call leaves such a task, which keeps the container's volumes in use indefinitely.
 fn has_leaked_task(removal: &Status) -> bool {
     removal.message().contains("cannot delete running task")
 }

@@ -1,6 +1,7 @@
-//! k3s' `registries.yaml`: read, and turned into `hosts.toml` files and the credentials in containerd's configuration.
+//! Reads `registries.yaml`, in the format of k3s, and converts it to `hosts.toml` files and to the credentials in containerd's
+//! configuration.
 //!
-//! No error quotes the file, which holds passwords.
+//! Error messages never quote the file, because it holds passwords.
 
 mod hosts;
 mod merge;
@@ -28,17 +29,17 @@ const DEFAULT_FILE: &str = "/etc/xebec/registries.yaml";
 /// The name in `registries.yaml` that stands for all registries without an entry of their own.
 const WILDCARD: &str = "*";
 const DOCKER_HUB: &str = "docker.io";
-/// The host that containerd asks for Docker Hub's images.
+/// The host that containerd contacts to pull images from Docker Hub.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
-/// Keys that have no effect. As in k3s, they do not keep the rest of the file from being used.
+/// The unknown keys of the registries configuration file. As in k3s, they are ignored, and the rest of the file is still used.
 type Unknown = BTreeMap<String, IgnoredAny>;
 
 #[derive(Default, Deserialize)]
 struct File {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
-    /// The key `auths`, which k3s does not use. Programs write it because k3s' type has it.
+    /// The key `auths`, which k3s does not use. Programs that generate the file write it because k3s' Go type has that field.
     auths: Option<Unknown>,
     #[serde(flatten)]
     unknown: Unknown,
@@ -95,7 +96,7 @@ impl File {
         all.filter_map(|(host, config)| Some((host.as_str(), config.as_ref()?)))
     }
 
-    /// One sentence for each key that has no effect.
+    /// Returns one warning for each key in the file that has no effect.
     fn warnings(&self) -> Vec<String> {
         // Any other key may be a URL with a password, and is reported as an error.
         let is_shown = |host: &str| host == WILDCARD || hosts::is_host(host);

@@ -20,7 +20,7 @@ const FILES_PER_PIECE: usize = 4;
 pub(super) struct Reserve(pub(super) PathBuf);
 
 impl Reserve {
-    /// Returns whether the disk has space for `times` the size of the reserve.
+    /// Returns whether the disk has enough free bytes and inodes for `times` copies of the reserve.
     fn fits(&self, times: u64) -> bool {
         let Ok(disk) = DiskSpace::of(self.0.parent().unwrap_or(Path::new("/"))) else {
             return true;

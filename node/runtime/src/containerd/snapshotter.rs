@@ -1,4 +1,5 @@
-//! Chooses the snapshotter: the operator's, else the one that the node has used so far, else the best that its disk can do.
+//! Chooses containerd's snapshotter: the one that the operator has configured, or else the one that the node has used so far, or else the
+//! best one that the node's disk supports.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_keeps_its_snapshotter_until_another_is_named() {
+    fn a_node_keeps_its_snapshotter_until_another_one_is_configured() {
         let root = tempfile::tempdir().expect("a directory");
         let root = root.path();
         let snapshot = directory(root, NATIVE).join("snapshots/1");

@@ -1,9 +1,9 @@
-//! containerd's `state` directory. It is under `/run`, so that `exec` and deletion work on a full disk, a reboot empties it, and
-//! the users of a user namespace can reach their root filesystems.
+//! containerd's `state` directory. It is under `/run`, so that `exec` and deletion work on a full disk, a reboot empties it, and the users
+//! of a user namespace can reach their root filesystems.
 //!
-//! Up to 0.2.0 it was `containerd/state` in the agent's directory. Containers that were started there keep containerd there, and
-//! afterwards that path is a bind mount of the new one, through which `xebec halt` finds the shims' sockets. A symbolic link would
-//! dangle after a reboot.
+//! Up to version 0.2.0 it was `containerd/state` in the agent's directory. containerd keeps using that old path as long as containers that
+//! were started there exist. Afterwards the old path is a bind mount of the new one, through which `xebec halt` finds the shims' sockets. A
+//! symbolic link would dangle after a reboot.
 
 use std::fs::Permissions;
 use std::io;
@@ -36,7 +36,7 @@ pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
     (state, agent_dir.join(LEGACY_DIR))
 }
 
-/// A directory in `/run` that a reboot and `xebec halt` empty.
+/// Returns this agent's directory below `/run`, whose contents are removed by a reboot and by `xebec halt`.
 pub fn volatile_dir(agent_dir: &Path) -> PathBuf {
     state_paths(agent_dir).0
 }

@@ -1,6 +1,7 @@
-//! Keeps one containerd running: attaches to it or starts it, and starts it again when it has exited, hangs or is outdated.
+//! Keeps one containerd running. It attaches to a running containerd or starts one, and restarts it when it has exited, hangs or is
+//! outdated.
 //!
-//! It must not know what containerd is used for.
+//! This module must not depend on what containerd is used for.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,19 +35,20 @@ const UPDATE_PERIOD: Duration = Duration::from_secs(7);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a containerd that is starting is probed.
 const STARTING_PERIOD: Duration = Duration::from_millis(100);
-/// How long containerd may take to start without CRI, and to remove duplicates.
+/// The timeout for a repair of containerd, in which it is started without its CRI plugin and containers with duplicate names are removed.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The reason why a running containerd must be restarted.
 enum Restart {
     /// containerd is outdated; the text names the parts that have changed.
     Outdated(String),
-    /// containerd could not load all its containers.
+    /// containerd is restarted because it could not load all its containers.
     Reload,
     Hung,
 }
 
-/// For how long containerd may fail its probes before it is killed. A start may be slow: it loads every container.
+/// Returns how long containerd may fail its probes before it is killed. The timeout is longest if containerd has not responded yet, because
+/// it loads every container at startup, which may be slow.
 fn hang_timeout(has_responded: bool, is_stopped: bool) -> Duration {
     Duration::from_secs(match (is_stopped, has_responded) {
         (true, _) => 15,
@@ -78,7 +80,8 @@ impl Containerd {
         }
     }
 
-    /// Supervises one containerd process until it exits or must be restarted.
+    /// Supervises one containerd process until it exits or must be restarted. `is_reload` says whether containerd was just restarted
+    /// because it had not loaded all its containers.
     async fn run_once(&self, is_reload: bool) -> Result<Restart, ContainerdError> {
         self.cri.gate().hold(Hold::Containers);
         self.has_responded.store(false, Relaxed);
@@ -164,7 +167,7 @@ impl Containerd {
         Ok((process, desired))
     }
 
-    /// Reports to the health check, and returns when containerd has not responded for too long.
+    /// Probes containerd repeatedly, and reports each result to its health check. Returns once containerd has not responded for too long.
     async fn until_hung(&self, process: &Process) {
         let (mut has_responded, mut silent_since) = (false, None);
         loop {
@@ -249,8 +252,9 @@ impl Containerd {
         Ok(Some(changes))
     }
 
-    /// Allows containers to be created once CRI lists all existing containers. Returns if only a restart of containerd can load the missing
-    /// ones.
+    /// Waits until CRI lists all existing containers, and then allows containers to be created. Returns only if containerd must be
+    /// restarted to load the unlisted containers. `is_reload` says that it was already restarted for this reason, in which case they are
+    /// removed instead.
     async fn until_reload(&self, is_reload: bool) {
         let mut was_unlisted = false;
         loop {
@@ -282,7 +286,8 @@ impl Containerd {
         std::future::pending().await
     }
 
-    /// Rotates containerd's log, and fills or releases its disk reserve. Never returns.
+    /// Periodically rotates containerd's log and refills the disk space that is reserved for containerd. While the disk is full, it
+    /// releases a piece of that reserve whenever a container's exit has not been reported. Never returns.
     async fn maintain_disk(&self) -> Infallible {
         loop {
             if !self.reserve.disk_is_full() {

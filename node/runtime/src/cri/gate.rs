@@ -9,7 +9,8 @@ use k8s_cri::v1 as cri;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tonic::Status;
 
-/// How long the creation of a sandbox or container waits at the gate before it fails with the reason.
+/// How long the creation of a sandbox or container waits while the runtime is not fit to create them. After that it fails, and the error
+/// says why it was held back.
 const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A reason why no sandbox or container may be created yet.
@@ -21,12 +22,13 @@ pub enum Hold {
     Images,
 }
 
-/// The gate that delays the creation of sandboxes and containers while the runtime is not fit for it. It starts open, and clones share
-/// their state.
+/// A gate that delays the creation of sandboxes and containers while the container runtime is not ready to create them. The gate is open
+/// initially. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
     holds: watch::Sender<BTreeSet<Hold>>,
-    /// A lock that every creation of a sandbox holds for reading.
+    /// A lock that is held for reading while a sandbox is being created. A failed attempt to lock it for writing shows that a creation is
+    /// in progress.
     sandboxes: Arc<RwLock<()>>,
     /// Why the network plugin was not ready in the runtime's last status.
     network_error: watch::Sender<Option<String>>,
@@ -66,7 +68,8 @@ impl Gate {
         self.network_error.borrow().clone()
     }
 
-    /// Waits a limited time for the gate to open.
+    /// Waits until the runtime is fit to create sandboxes and containers. If it is not within `CREATE_WAIT_TIMEOUT`, this fails with an
+    /// `Unavailable` error that gives the reason.
     pub async fn pass(&self) -> Result<(), Status> {
         let mut holds = self.holds.subscribe();
         let open = async { holds.wait_for(BTreeSet::is_empty).await.map(drop) };

@@ -17,7 +17,7 @@ impl Cri {
         ignore_not_found(self.images.clone().remove_image(message).await)
     }
 
-    /// A directory on the file system that holds the images.
+    /// Returns a directory on the file system that holds the images, or `None` if the runtime reports none.
     pub async fn image_filesystem(&self) -> Result<Option<PathBuf>> {
         let message = timed(cri::ImageFsInfoRequest {}, REQUEST_TIMEOUT);
         let info = self.images.clone().image_fs_info(message).await?;

@@ -1,4 +1,5 @@
-//! The connection below the CRI client. Its failures get the codes that they have in Go, which users know from the kubelet's Events.
+//! The gRPC transport of the CRI client. It maps connection failures to the status codes that the kubelet's Go client reports, which users
+//! know from the kubelet's Events.
 
 use node_core::metrics::Timed;
 use tonic::transport::{Channel, Error};

@@ -35,8 +35,8 @@ impl LogRoot {
         root
     }
 
-    /// Takes the shared lock on the log directories. This fails only while another agent tests the lock, and is then retried in the next
-    /// round.
+    /// Tries to take the shared lock on the log directories. This fails only while another agent is testing the lock, and is then retried
+    /// in the next round of garbage collection.
     fn share(&self) {
         if let Some(lock) = &self.lock {
             let _ = lock.try_lock_shared();
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_old_logs_of_unknown_pods_are_removed_and_only_without_another_agent() {
+    fn logs_are_removed_only_if_they_are_old_their_pod_is_unknown_and_no_other_agent_runs() {
         let root = tempfile::tempdir().unwrap();
         let (pods, links) = (root.path().join("pods"), root.path().join("containers"));
         fs::create_dir(&links).unwrap();

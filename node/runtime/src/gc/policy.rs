@@ -1,4 +1,4 @@
-//! The order in which images are deleted, and how much space is to be freed. Pure.
+//! Decides the order in which images are deleted, and how much space is to be freed. It does no I/O.
 //!
 //! Times are monotonic and kept in memory, so after a restart of the agent all images count as new, as with a kubelet.
 
@@ -57,7 +57,7 @@ impl Usage {
         unused.collect()
     }
 
-    /// Marks an image as used at `now`, because a pod references it although no container uses it.
+    /// Marks the image `id` as used at `now`. It is called for an image that a pod references, even though no container uses it.
     pub(super) fn used(&mut self, id: &str, now: Instant) {
         if let Some(record) = self.0.get_mut(id) {
             record.last_used = Some(now);
@@ -65,9 +65,9 @@ impl Usage {
     }
 }
 
-/// Returns whether garbage collection must keep the image. `archived` has the names of the images in the folder of archives, which would be
-/// imported again. Other imported images cannot be pulled again, so they are deleted only under disk pressure, when pods would be evicted
-/// otherwise.
+/// Returns whether garbage collection must keep the image. `archived` has the names of the images whose archives are still in the import
+/// folder. These are kept because they would only be imported again. Other imported images cannot be pulled again, so they are deleted only
+/// under disk pressure, when pods would otherwise be evicted.
 pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: bool) -> bool {
     let mut names = image.repo_tags.iter().chain(&image.repo_digests);
     image.pinned
@@ -75,8 +75,8 @@ pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: b
         || !has_disk_pressure && is_irreplaceable(image)
 }
 
-/// Returns whether the image is pinned, or has a name that did not come from a pull. A pull is recognized by the digest that only it adds
-/// in the repository of a tag.
+/// Returns whether the image is pinned, or has a name that did not come from a pull. A tag counts as pulled if the image also has a digest
+/// in the tag's repository, because only a pull adds such a digest.
 fn is_irreplaceable(image: &Image) -> bool {
     let digests = image.repo_digests.iter();
     let pulled: Vec<&str> = digests.filter_map(|name| name.split('@').next()).collect();

@@ -43,8 +43,8 @@ pub(super) struct Provider {
     caches: parking_lot::Mutex<HashMap<Option<Scope>, Arc<Cache>>>,
 }
 
-/// The cached responses of one scope, keyed by repository, by registry, or by the empty name for all images. The lock is held while the
-/// plugin runs, so that many pods run it only once.
+/// A credential provider's cached responses for one `Scope`, the set of pods that share them. The key is a repository, a registry, or the
+/// empty string for all images. The lock is held while the provider runs, so that it runs only once for many concurrent pods.
 type Cache = Mutex<HashMap<String, Cached>>;
 
 /// A set of pods that share a credential provider's cached responses: the pods of one service account with the same annotations, or the

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read, Write};
 use ruzstd::decoding::StreamingDecoder;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 
-/// Writes the plain tar archive to `output`.
+/// Decompresses an image archive from `input`, if it is compressed, and writes the plain tar archive to `output`.
 pub(super) fn copy(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
     let copy_frame: fn(&mut dyn BufRead, &mut dyn Write) -> io::Result<u64> =
         match input.fill_buf()? {

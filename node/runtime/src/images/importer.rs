@@ -1,6 +1,6 @@
-//! Imports the pause image and the archives that containerd lacks, one at a time.
+//! Imports the pause image and the image archives that containerd does not have yet, one at a time.
 //!
-//! It must not know when to import.
+//! This module does not decide when to import; its caller does.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -162,7 +162,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Returns a sentence for each file in the folder that is not imported, with the reason.
+    /// Returns one message for each file in the image archive folder that was not imported. The message gives the reason.
     pub(super) fn problems(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.config.archives())
             .into_iter()
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_from_the_output_of_ctr() {
+    fn imported_image_names_are_parsed_from_the_output_of_ctr() {
         let output = "unpacking docker.io/library/a-b:1 (sha256:0123)...done\nunpacking docker.io/library/a:2 (sha256:4)...done\n";
         assert_eq!(
             imported_names(output),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_name_replaces_the_tag() {
+    fn image_name_by_digest_has_the_digest_in_place_of_the_tag() {
         for (name, expected) in [
             ("r/a:1", Some("r/a@sha256:0")),
             ("r:5000/a:1", Some("r:5000/a@sha256:0")),

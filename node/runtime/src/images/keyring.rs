@@ -1,4 +1,4 @@
-//! Credentials for image registries in Docker's format, chosen by host and path as the kubelet does. Pure.
+//! Credentials for image registries in Docker's format, chosen by host and path as the kubelet does. This module does no I/O.
 //!
 //! Upstream: `pkg/credentialprovider/keyring.go`.
 
@@ -66,8 +66,8 @@ pub(super) fn key(entry: &str) -> String {
     format!("{host}{}", if path == "/" { "" } else { path })
 }
 
-/// Returns whether credentials for `key` apply to the image: the image's path starts with the key's path, and each part of its host
-/// matches.
+/// Returns whether the credentials stored under `key` apply to the image. The image's path must start with the key's path, the ports must
+/// be equal, and each dot-separated part of the image's host must match the glob at that position in the key.
 pub(super) fn covers(key: &str, image: &str) -> bool {
     let split = |text: &str| -> (Vec<String>, Option<String>, String) {
         let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
@@ -110,7 +110,7 @@ fn matches(glob: &str, text: &str) -> bool {
 #[error("the image pull secret {0} does not hold a valid Docker configuration")]
 pub(crate) struct InvalidSecret(String);
 
-/// All credentials that the secrets hold for the image, the most specific first.
+/// Returns all registry credentials in the pull `secrets` that match `image`, the most specific first.
 pub(crate) fn credentials<'a>(
     image: &str,
     secrets: impl Iterator<Item = &'a Secret>,
@@ -159,7 +159,8 @@ fn of_secret(secret: &Secret) -> Option<Vec<(String, Credential)>> {
     }
 }
 
-/// The credentials in the `auths` of a `config.json`, by their keys.
+/// Parses `list`, the `auths` of a Docker `config.json`, and returns each credential with its registry key. `uid` is that of the Secret
+/// that holds them. Returns `None` if `list` is not a JSON object.
 pub(super) fn entries(list: &Value, uid: &str) -> Option<Vec<(String, Credential)>> {
     let one = |(name, entry): (&String, &Value)| {
         let auth = auth(entry);

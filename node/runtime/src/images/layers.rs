@@ -19,8 +19,8 @@ type Synced = BTreeSet<String>;
 pub(super) struct Layers {
     config: ImagesConfig,
     api: Api,
-    /// The layers that are known to be synced. `None` on a new node, or on a node that an older version ran, where existing layers are
-    /// assumed to be intact.
+    /// The image layers that are known to be synced to disk. It is `None` on a new node, or on a node that last ran an older version. In
+    /// that case the existing layers are assumed to be intact.
     synced: Option<Synced>,
     is_repaired: bool,
 }
@@ -128,7 +128,8 @@ fn identity(layer: &Snapshot) -> String {
     format!("{} {}.{:09}", layer.name, created.seconds, created.nanos)
 }
 
-/// The names of the layers that are not `synced`, and of all snapshots on top of them, children before their parents.
+/// Returns the names of the image layers that are not in `synced`, the set of layers known to be synced to disk, and of all snapshots on
+/// top of them. Children come before their parents.
 fn not_synced<'a>(snapshots: &'a [Snapshot], synced: &Synced) -> Vec<&'a str> {
     let by_name: HashMap<&str, &Snapshot> = snapshots.iter().map(|s| (&*s.name, s)).collect();
     let mut found = Vec::new();

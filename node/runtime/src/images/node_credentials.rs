@@ -55,7 +55,7 @@ impl NodeCredentials {
         }
     }
 
-    /// The credentials for an image, the most specific first, and the names of the providers that failed.
+    /// Returns the credentials for an image, the most specific first, and the names of the credential providers that failed.
     pub(super) async fn lookup(
         &self,
         image: &str,

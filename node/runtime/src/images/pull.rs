@@ -57,7 +57,7 @@ const RUNTIME_REASONS: [(&str, &str); 2] = [
 ];
 
 impl PullFailure {
-    /// The container's waiting state. Upstream: `evalCRIPullErr`.
+    /// Returns the waiting state (reason and message) of a container whose image pull failed with this error. Upstream: `evalCRIPullErr`.
     fn waiting(&self, image: &str) -> Waiting {
         if let PullFailure::Attempts(attempts) = self
             && let Some(AttemptError::Runtime(status)) = attempts.first()
@@ -201,7 +201,8 @@ impl Pull<'_> {
         }
     }
 
-    /// Returns whether the pod may use an image that is present. Providers run only if the pod's Secrets do not suffice.
+    /// Returns whether the pod may use an image that is already on the node. Credential providers are run only if the credentials from the
+    /// pod's Secrets, `of_secrets`, do not suffice.
     async fn may_use(&self, found: &cri::Image, of_secrets: &[Credential]) -> bool {
         let image = self.image_request.image;
         if !self.verifies_credentials || self.records.allows(image, found, of_secrets) {
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_can_name_the_reason_of_a_failed_pull() {
+    fn known_reason_in_the_runtimes_pull_error_becomes_the_containers_waiting_reason() {
         for (said, expect) in [
             (
                 "RegistryUnavailable: refused",

@@ -77,7 +77,7 @@ impl Record {
         })
     }
 
-    /// The names of the images of each archive.
+    /// Returns each archive's name, with the names of the images that it contains.
     pub(super) fn images(&self) -> impl Iterator<Item = (&String, &[String])> {
         self.archives
             .iter()

@@ -1,6 +1,7 @@
-//! Keeps the pause image and the archives imported: at the start, when an archive is put into the folder, and on a timer.
+//! Keeps the pause image and the images of the archive files imported into containerd. It checks them at startup, when an archive is put
+//! into the folder, and periodically.
 //!
-//! It must not know how an import is done.
+//! This module must not know how an import is done.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::{ImageError, ImagesConfig};
 use crate::containerd::{Api, PAUSE_IMAGE};
 use crate::cri::{Cri, Hold};
 
-/// How often containerd's images are compared with the archives. This also finds hard links, and removed images.
+/// How often containerd's images are compared with the image archives. This periodic check also notices archives that were added as hard
+/// links, and images that were removed from containerd.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The retry interval while containerd does not respond.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);

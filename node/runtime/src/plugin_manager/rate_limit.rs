@@ -21,7 +21,7 @@ impl Default for RateLimit {
 }
 
 impl RateLimit {
-    /// Counts a request, or rejects it.
+    /// Counts a request against the rate limit. Fails with `ResourceExhausted` if the limit is exceeded.
     pub fn admit(&self) -> Result<(), Status> {
         if self.allows(Instant::now()) {
             Ok(())

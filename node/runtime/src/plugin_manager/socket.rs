@@ -56,7 +56,7 @@ pub async fn connect(socket: &Path) -> Result<Channel, Status> {
     })
 }
 
-/// Awaits a gRPC call, and fails with Go's error message if it takes longer than `timeout`.
+/// Awaits a gRPC call. If it takes longer than `timeout`, it fails with the same error message as a Go gRPC client.
 pub async fn call<T>(
     timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -70,7 +70,8 @@ pub async fn call<T>(
     }
 }
 
-/// Serves at a socket that only root can use, until somebody removes the socket. Its connections end with it.
+/// Serves the gRPC `routes` on a Unix socket that only root can use, until the socket file is removed. Open connections are then closed
+/// too.
 pub async fn serve(socket: &Path, routes: Routes) -> io::Result<()> {
     let directory = socket.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(directory)?;

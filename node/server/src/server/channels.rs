@@ -76,7 +76,8 @@ impl Protocol {
         Message::Binary(message.into())
     }
 
-    /// Converts the Status that the runtime sends at a command's end into this protocol's message, if it has one.
+    /// Converts the Status that the runtime sends when a command ends into a message for the client. Returns `None` if the command
+    /// succeeded and this protocol reports only failures.
     pub(super) fn outcome(&self, status: &[u8]) -> Option<Message> {
         if self.sends_status {
             return Some(self.message(ERROR, status));

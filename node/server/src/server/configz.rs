@@ -1,4 +1,5 @@
-//! `/configz`: how this node is set up, in the words of the kubelet's configuration file. Keys that mean nothing here are left out.
+//! Serves `/configz`: this node's configuration, with the field names of the kubelet's configuration file. Fields that do not apply to
+//! Xebec are left out.
 //!
 //! Upstream: `staging/src/k8s.io/component-base/configz`.
 

@@ -1,5 +1,5 @@
-//! `/exec` and `/attach`: a command's streams between a client's WebSocket (its protocols are in `channels`) and the runtime.
-//! A client that still speaks SPDY is connected through byte by byte.
+//! Handles `/exec` and `/attach`: relays a command's streams between a client's WebSocket and the container runtime. The WebSocket
+//! protocols are defined in `channels`. The connection of a client that uses SPDY is forwarded to the runtime unchanged.
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Path, Request, State};

@@ -175,7 +175,7 @@ async fn is_running(cri: &Cri, id: &str) -> bool {
     }
 }
 
-/// The offset of the last `lines` lines.
+/// Returns the byte offset at which the last `lines` lines of the file begin. `length` is the file's size.
 async fn tail_offset(file: &mut File, length: u64, lines: u64) -> std::io::Result<u64> {
     if lines == 0 {
         return Ok(length);
@@ -202,7 +202,7 @@ async fn tail_offset(file: &mut File, length: u64, lines: u64) -> std::io::Resul
     Ok(0)
 }
 
-/// Converts the lines of a log file into the output that is sent to the client. Pure.
+/// Converts the lines of a log file into the output that is sent to the client. It does no I/O.
 struct Format {
     options: Options,
     left: Option<u64>,
@@ -262,8 +262,8 @@ impl Format {
     }
 }
 
-/// Pads a timestamp's fraction to nine digits. The runtime drops trailing zeros, but with them lines sort as text and can be cut at a
-/// column.
+/// Pads the fractional seconds of a timestamp to nine digits. The runtime drops trailing zeros, but timestamps of a fixed width let log
+/// lines be sorted as text and cut at a fixed column.
 fn with_nine_digits(time: &str) -> String {
     const WHOLE_SECONDS: usize = "2006-01-02T15:04:05".len();
     let (seconds, rest) = time.split_at_checked(WHOLE_SECONDS).unwrap_or((time, ""));

@@ -1,4 +1,4 @@
-//! Everything below `/metrics`, in Prometheus' text format with the kubelet's own names.
+//! Serves `/metrics` and the paths below it, in Prometheus' text format and with the kubelet's metric names.
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors`.
 
@@ -53,7 +53,7 @@ pub(super) async fn probes() -> Response {
     respond(Ok(probes::page()))
 }
 
-/// Handles `GET /metrics/slis`. A scrape counts as a probe.
+/// Handles `GET /metrics/slis`. Each scrape records the current result of every health check, as a request to `/healthz` would.
 pub(super) async fn slis(State(context): State<Context>) -> Response {
     for (name, problem) in context.deps.config.health.checks() {
         HEALTH_CHECKS.record(name, "healthz", problem.is_none());

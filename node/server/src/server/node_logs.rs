@@ -76,7 +76,7 @@ fn find(root: &FilePath, path: &str) -> io::Result<Found> {
     }
 }
 
-/// Renders a folder's listing as Go's file server does.
+/// Renders a folder's listing in the same format as Go's `http.FileServer`.
 fn list(folder: &File) -> io::Result<String> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {

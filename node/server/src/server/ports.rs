@@ -19,7 +19,8 @@ use super::streams::read_frame;
 
 /// The port-forward protocols that have channels, the preferred first. A client that names none speaks the unversioned form of the first.
 pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
-/// The maximum number of ports per connection, since in the base64 form a channel is a single letter.
+/// The maximum number of forwarded ports per connection. It is small because the base64 WebSocket protocol identifies a channel by a single
+/// character.
 const MAX_PORTS: usize = 32;
 
 /// An invalid `port` parameter.
@@ -51,7 +52,7 @@ pub(super) fn from_query(query: &str) -> Result<Vec<u16>, PortsError> {
     }
 }
 
-/// Returns the runtime's error stream and data stream for the port at `index`.
+/// Returns the IDs of the error stream and the data stream that are opened to the container runtime for the forwarded port at `index`.
 fn streams(index: usize) -> (StreamId, StreamId) {
     let first = index as StreamId * 4 + 1;
     (first, first + 2)

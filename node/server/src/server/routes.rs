@@ -41,7 +41,8 @@ async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, Strin
     crate::healthz::respond(&context.deps.config.health, &uri)
 }
 
-/// The routes that reach into pods or expose sensitive data.
+/// Returns the routes that are served only with authentication and authorization, because they give access to pods or expose sensitive
+/// data.
 fn guarded_only() -> Vec<Route<Context>> {
     vec![
         ("/configz", get(configz::handle)),

@@ -136,7 +136,8 @@ async fn each_account_can_access_exactly_the_routes_that_its_permission_covers()
     }
 }
 
-/// Checks that the unauthenticated port serves reads and gives nobody access to pods, whatever their permissions.
+/// Checks that the unauthenticated read-only port serves only the read routes. The routes that give access into pods are not served there,
+/// whatever permissions the caller has.
 #[tokio::test]
 async fn read_only_port_serves_only_read_routes() {
     let reached = || any(|| async { [("reached", "yes")] });

@@ -1,7 +1,11 @@
-//! The part of SPDY/3.1 that a client of the runtime's streaming server needs: open streams, send and receive data, end a stream.
+//! The part of SPDY/3.1 that a client of the runtime's streaming server needs: open streams, send and receive data, and end a stream. It
+//! does no I/O.
 //!
-//! Runtimes stream over SPDY since Docker; its WebSocket form cannot tell a command that its input has ended, SPDY can. Headers that
-//! arrive are skipped unread, so no decompression is needed; those that are sent are stored, not compressed. Pure.
+//! Container runtimes have streamed over SPDY since Docker. SPDY can tell a command that its input has ended, which the streaming server's
+//! WebSocket protocol cannot.
+//!
+//! Incoming headers are skipped without being read, so no decompression is needed. Outgoing headers are sent as stored blocks, without
+//! compression.
 
 use std::io;
 
@@ -13,7 +17,7 @@ const SYN_STREAM: u16 = 1;
 const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 const GOAWAY: u16 = 7;
-/// The flag that ends a stream's direction.
+/// The frame flag that half-closes a stream: the sender will send no more data on it.
 const FIN: u8 = 1;
 /// The largest payload of one frame that is sent, in bytes.
 pub(super) const MAX_DATA: usize = 32 * 1024;
@@ -40,7 +44,7 @@ pub(super) enum Frame {
     Other,
 }
 
-/// Builds frames; keeps the state of the header stream.
+/// An encoder of SPDY frames. It keeps the state of the compressed stream that the headers of all frames share.
 #[derive(Default)]
 pub(super) struct Encoder {
     begun: bool,
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_valid_zlib() {
+    fn encoded_header_blocks_form_one_valid_zlib_stream() {
         use std::io::Read;
         let mut encoder = Encoder::default();
         let first = encoder.open(1, &[("streamType", "error")]);

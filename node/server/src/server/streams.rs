@@ -1,4 +1,5 @@
-//! A connection to the runtime's streaming server: upgraded to SPDY, either raw or as the streams of a command.
+//! A connection to the runtime's streaming server, upgraded to SPDY. It is used either as a raw byte stream, or to carry the streams of a
+//! command.
 
 use std::io;
 

@@ -124,7 +124,7 @@ fn refuse(status: StatusCode, message: impl Into<Bytes>) -> Response<Full<Bytes>
     response
 }
 
-/// Returns the text of a connection error as clients of upstream's API server know it.
+/// Returns the message for a connection error, worded as upstream's API server words it.
 fn dial_error_text(error: &std::io::Error) -> String {
     match error.kind() {
         ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),

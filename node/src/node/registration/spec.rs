@@ -1,4 +1,5 @@
-//! The Node's spec according to the settings, and the warnings where an existing Node does not follow them. Pure.
+//! Builds the Node's spec from the agent's settings, and produces warnings where an existing Node does not match those settings. It does no
+//! I/O.
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_node_follows_the_settings_and_an_existing_node_reports_differences() {
+    fn new_node_gets_the_configured_spec_and_differences_of_an_existing_node_are_reported() {
         let config = KubeletConfig {
             register_with_taints: vec![NodeTaint {
                 key: "edge".into(),
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_cidr_holds_three_pods_fewer_than_it_has_addresses() {
+    fn pod_capacity_of_a_pod_cidr_is_its_number_of_addresses_minus_three() {
         let ranges = ["fd00::/64", "10.42.0.0/24"].map(|range| range.parse().unwrap());
         assert_eq!(small_range(253, &ranges), None);
         let line = small_range(254, &ranges).unwrap();

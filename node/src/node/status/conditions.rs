@@ -1,4 +1,4 @@
-//! The node's conditions, with the kubelet's reasons and messages. Pure.
+//! Computes the node's conditions, with the kubelet's reasons and messages. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/nodestatus/setters.go`.
 

@@ -1,4 +1,4 @@
-//! The Events about changes of the Node, with the kubelet's reasons. Pure.
+//! Determines the Events to record when the Node changes, with the same reasons as the kubelet. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/nodestatus/setters.go`.
 

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_counts_as_attached_only_if_both_in_use_and_attached() {
+    fn volume_is_attached_only_if_node_status_lists_it_in_volumes_in_use_and_volumes_attached() {
         let check = |status: Value, expect: bool| {
             let node = json!({"metadata": {}, "status": status});
             let node: Node = serde_json::from_value(node).expect("a node");

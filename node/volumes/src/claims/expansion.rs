@@ -30,7 +30,8 @@ const CONDITIONS: [&str; 4] = [
     "ControllerResizeError",
     FAILED,
 ];
-/// The retry delay for a driver that cannot expand a volume while it is in use. By then another pod may have the volume.
+/// The retry delay for a volume that its driver cannot expand while it is in use. After this delay, a different pod may be using the
+/// volume.
 const IN_USE_RETRY: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns whether the claim waits for its node to expand the volume. Resizers from before 1.31 signal that only with a condition.
@@ -180,7 +181,7 @@ fn failed_status(claim: &PersistentVolumeClaim, status: &Status, why: &str) -> V
     json!({"conditions": all})
 }
 
-/// Changes the claim's status, unless somebody else has changed the claim meanwhile.
+/// Applies `status` to the claim's status as a merge patch. Fails with a conflict if the claim has changed since it was read.
 async fn write(
     claims: &Api<PersistentVolumeClaim>,
     claim: &PersistentVolumeClaim,
@@ -195,7 +196,8 @@ async fn write(
         .await
 }
 
-/// Records the same Event about the pod and about the claim.
+/// Records the same Event about a volume expansion for both the pod and the claim. In the message, `what` comes before the volume's name
+/// and `more` after it. `warning` marks the expansion as failed.
 fn record_event(
     work: &MountOperation,
     claim: &PersistentVolumeClaim,

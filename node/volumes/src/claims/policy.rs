@@ -1,4 +1,5 @@
-//! The settings that a CSIDriver object prescribes for the nodes on which its driver runs, and the defaults without such an object. Pure.
+//! The settings that a CSIDriver object prescribes for the nodes on which its driver runs, and the defaults for a driver without such an
+//! object. It does no I/O.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
@@ -10,7 +11,8 @@ use crate::driver::{AccessMode, Context};
 const EPHEMERAL: &str = "Ephemeral";
 const PERSISTENT: &str = "Persistent";
 
-/// Why a driver cannot serve an inline or a persistent volume, in the kubelet's words.
+/// The reason why a CSI driver cannot serve a volume in its lifecycle mode, inline or persistent. The messages are the same as the
+/// kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LifecycleError {
     #[error("volume mode \"Ephemeral\" not supported by driver {driver} (no CSIDriver object)")]
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plugin_volumes_need_attaching_by_default() {
+    fn without_a_csi_driver_object_only_volumes_of_csi_plugins_need_attaching() {
         assert!(
             Policy::new(None, &plugin()).attach && !Policy::new(None, &Source::default()).attach
         );

@@ -117,8 +117,8 @@ impl MountOperation {
         self.saved(expand_at)
     }
 
-    /// Fails while another pod has the volume with another SELinux label, since all mounts of a file system share one. A volume that is
-    /// only staged with another label is unstaged. The caller holds the volume's lock.
+    /// Fails if another pod uses the volume with a different SELinux label, since all mounts of a file system share one label. If no pod
+    /// does, but the volume is staged with a different label, this unstages the volume. The caller must hold the volume's lock.
     async fn resolve_selinux_conflict(&self, unique_name: &str) -> Result<(), Failure> {
         let (records, label) = (&self.claims.records, &self.record.volume_data.selinux_label);
         if let Some(other) = records.conflicting_label(unique_name, spec::uid(&self.pod), label) {
@@ -135,7 +135,8 @@ impl MountOperation {
         Ok(())
     }
 
-    /// Refreshes a volume that is already published to the pod: publishes it again, expands it, or both.
+    /// Refreshes a volume that is already published to the pod. Publishes the volume again if `publish` is true, and expands it if needed.
+    /// Returns the volume's updated record.
     pub(super) async fn renew(mut self, publish: bool) -> Result<Record, Failure> {
         let step = self.steps().1;
         let lock = self.claims.locks.of(&self.record.volume_data.unique_name());

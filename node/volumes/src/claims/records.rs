@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::volume_data::{VolumeData, VolumePaths};
 
-/// The record of one volume of a pod.
+/// The agent's record of one volume of a pod: whether it may have been published, and when to refresh or expand it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) volume_data: VolumeData,
@@ -131,7 +131,8 @@ impl Records {
         found.map(|data| data.selinux_label.clone())
     }
 
-    /// Returns the state of the gate `SELinuxMount` under which the pods that may have the volume got it, or `None` if there are none.
+    /// Returns whether the feature gate `SELinuxMount` was enabled when the volume `unique_name` was published for a pod. Returns `None` if
+    /// publishing it has not begun for any current pod.
     pub(super) fn selinux_mount_gate(&self, unique_name: &str) -> Option<bool> {
         let state = self.state.lock();
         let mut all = state.pods.values().filter(|record| record.begun);
@@ -156,7 +157,8 @@ impl Records {
         Ok(())
     }
 
-    /// Records that a driver is about to be called for the volume. Does nothing and returns false if the pod no longer wants it.
+    /// Records that a driver is about to be called to mount the volume for the pod. Does nothing and returns false if the pod no longer
+    /// needs the volume.
     pub(super) fn begin(&self, pod_uid: &str, record: &mut Record) -> io::Result<bool> {
         let key = (pod_uid.to_string(), record.volume_data.volume.clone());
         record.begun = true;
@@ -170,7 +172,8 @@ impl Records {
         Ok(true)
     }
 
-    /// Records that the driver has certainly not published the volume: there is nothing to unpublish, but the pod still needs the volume.
+    /// Records that the driver has definitely not published the volume, so it need not be asked to unpublish it. The record is kept,
+    /// because the pod still needs the volume.
     pub(super) fn undo(&self, pod_uid: &str, record: &mut Record) -> io::Result<()> {
         self.paths.forget_published(pod_uid, &record.volume_data)?;
         record.begun = false;
@@ -232,8 +235,8 @@ impl Records {
         }
     }
 
-    /// Marks a pod's volume as unpublished before the driver is called. It is then published again if it is needed, as after a cancelled
-    /// shutdown.
+    /// Marks a pod's volume as unpublished, before the driver is called to unpublish it. If the pod needs the volume after all, as after a
+    /// cancelled shutdown, it is therefore published again.
     pub(super) fn begin_unpublish(&self, pod_uid: &str, volume: &str) {
         let key = (pod_uid.to_string(), volume.to_string());
         if let Some(record) = self.state.lock().pods.get_mut(&key) {

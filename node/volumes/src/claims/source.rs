@@ -1,6 +1,6 @@
-//! Maps each type of volume source to its driver and to the parameters that are passed to that driver. Pure.
+//! Maps each type of volume source to its driver and to the parameters that are passed to that driver. It does no I/O.
 //!
-//! Types that need no external driver have drivers inside the agent; nothing else distinguishes them from plugins.
+//! Volume types that need no external plugin have drivers that are built into the agent. Otherwise those drivers are treated like plugins.
 
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, LocalVolumeSource, NFSVolumeSource,
@@ -22,14 +22,14 @@ pub(super) struct Source {
     pub(super) handle: String,
     pub(super) context: Context,
     pub(super) fs_type: String,
-    /// Whether the driver is a plugin, about which a CSIDriver object may say more.
+    /// Whether the driver is a CSI plugin, whose CSIDriver object may configure how it is called.
     pub(super) is_plugin: bool,
     /// Whether the volume is remote, so that a server decides the ownership of its files.
     pub(super) is_remote: bool,
     pub(super) secrets: Secrets,
 }
 
-/// The references to a driver's secrets, one for each call that needs them.
+/// The references to the Secrets that are passed to a CSI driver, one each for staging, publishing and expanding a volume.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Secrets {
     pub(super) stage: Option<SecretReference>,
@@ -45,7 +45,7 @@ const PERSISTENT: &[Row] = &[
     |volume| volume.local.as_ref().map(local),
 ];
 
-/// The source of a PersistentVolume; none for a type that no driver here knows.
+/// Returns the volume source of a PersistentVolume, or `None` if this node supports no source of its type.
 pub(super) fn persistent(volume: &PersistentVolumeSpec) -> Option<Source> {
     PERSISTENT.iter().find_map(|row| row(volume))
 }

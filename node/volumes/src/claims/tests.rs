@@ -21,7 +21,7 @@ const DRIVER: &str = "disks.example";
 /// A fake driver that records its calls, and implements them by bind-mounting a directory.
 struct Fake {
     calls: Mutex<Vec<String>>,
-    /// The error that each staging returns until it is cleared, and that the next unstaging returns.
+    /// An error to inject. While it is set, every stage call fails with it. The next unstage call also fails with it, and clears it.
     prefix: Mutex<Option<Status>>,
     /// A semaphore from which each publish call must get a permit.
     locks: Semaphore,
@@ -328,7 +328,7 @@ async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_volume_that_is_in_use_can_be_shared_after_a_change_of_the_version() {
+async fn mounted_volume_keeps_its_selinux_labelling_mode_when_the_kubernetes_version_changes() {
     use features::{Features, KubernetesVersion};
 
     let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
@@ -429,7 +429,7 @@ async fn volume_that_the_driver_may_have_published_is_unpublished() {
 /// Checks that a volume that may have been unstaged is staged again. Otherwise the pod would write into an empty staging directory on the
 /// node's own disk.
 #[tokio::test]
-async fn a_volume_that_may_be_unstaged_is_staged_again() {
+async fn volume_is_staged_again_after_an_unstage_call_with_an_unknown_outcome() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

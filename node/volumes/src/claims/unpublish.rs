@@ -108,7 +108,7 @@ impl Claims {
         removed.map_err(Into::into)
     }
 
-    /// Waits until every volume that no pod has is unstaged.
+    /// Waits until every volume that no pod uses has been unstaged.
     pub async fn unstaged(&self) {
         while !self.records.unused().is_empty() {
             tokio::time::sleep(Duration::from_millis(100)).await;

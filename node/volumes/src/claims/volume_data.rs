@@ -1,5 +1,5 @@
-//! The data that is stored about a volume for which a driver was called, and the paths of such volumes, which drivers know from the
-//! kubelet. After a restart, the data says what is mounted where, and which driver has to unpublish it.
+//! Stores data about each volume for which a driver was called, and computes the paths of such volumes, which are the paths that drivers
+//! expect from the kubelet. After a restart, the data says what is mounted where, and which driver has to unpublish it.
 //!
 //! Drivers decode the `vol_data.json` beside a mount point into a map of strings, so that file has the kubelet's format. The agent's own
 //! record is a second file below the pod's `plugins`, where version 0.4.0 finds it too. Earlier versions wrote their record in place of the
@@ -17,11 +17,12 @@ use sha2::{Digest, Sha256};
 
 use crate::kubelet_dir::KubeletDir;
 
-/// The kubelet's directory for the volumes of CSI drivers below `plugins`. Below a pod's directory, its name has a `~` in place of the
-/// slash.
+/// The directory below `plugins` in which the kubelet keeps the volumes of CSI drivers. The corresponding directory below a pod's directory
+/// has a `~` in place of the slash.
 const PLUGIN: &str = "kubernetes.io/csi";
 const POD_PLUGIN: &str = "kubernetes.io~csi";
-/// Where version 0.4.0 links all devices of a pod. After a rollback, that version links them there again.
+/// The name of the directory in which version 0.4.0 keeps the links to all block devices of a pod. After a rollback, that version creates
+/// the links there again.
 const LINKS_OF_0_4: &str = "xebec.io~block";
 const FILE: &str = "vol_data.json";
 
@@ -48,7 +49,7 @@ pub(super) struct VolumeData {
     pub(super) selinux_label: String,
     /// The pod's own name for the volume. The kubelet's file has neither this field nor the following ones.
     pub(super) volume: String,
-    /// Whether the label was chosen under the gate `SELinuxMount`.
+    /// Whether `selinux_label` was chosen while the feature gate `SELinuxMount` was on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) selinux_mount_gate: bool,
     /// The name of the volume's claim, in the pod's namespace.
@@ -73,7 +74,8 @@ impl VolumeData {
         format!("{PLUGIN}/{}^{}", self.driver, self.handle)
     }
 
-    /// Returns whether a CSI driver mounts the volume, and so may read the file beside the mount point.
+    /// Returns whether a CSI driver mounts the volume as a file system. Such a driver may read the file `vol_data.json` beside the mount
+    /// point.
     pub(super) fn is_csi_mount(&self) -> bool {
         !self.block && !self.in_tree
     }
@@ -107,12 +109,12 @@ impl VolumeData {
         data
     }
 
-    /// The driver's name as a directory. The names of in-tree plugins have a slash.
+    /// Returns the driver's name in a form that can be a directory name. The slash in the names of in-tree plugins is replaced with `~`.
     fn escaped_driver(&self) -> String {
         self.driver.replace('/', "~")
     }
 
-    /// The kubelet's directory for this type of volume below a pod's `volumeDevices`.
+    /// Returns the name of the subdirectory of a pod's `volumeDevices` in which the kubelet keeps volumes of this type.
     fn pod_plugin(&self) -> String {
         if self.driver.contains('/') {
             self.escaped_driver()
@@ -154,7 +156,7 @@ impl VolumePaths {
         self.of_pod(pod_uid, volume_data).join("mount")
     }
 
-    /// Where the driver stages the volume.
+    /// Returns the path at which the CSI driver stages the volume.
     pub(super) fn staging(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
             return self
@@ -165,7 +167,8 @@ impl VolumePaths {
         self.of_volume(volume_data).join("globalmount")
     }
 
-    /// Returns the directory of the volume data of a volume that is published to a pod.
+    /// Returns the directory, below the pod's directory, in which the metadata (`VolumeData`) of a volume that is published to the pod is
+    /// stored.
     fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         // Backup tools expect exactly one `volumes/*/NAME` for a directory, and one `volumeDevices/*/NAME` for a device.
         let kind = if volume_data.in_tree {
@@ -177,13 +180,13 @@ impl VolumePaths {
         pod.join(POD_PLUGIN).join(&volume_data.spec_name)
     }
 
-    /// The directory of the agent's own record of a CSI mount.
+    /// Returns the directory that holds the agent's own record of a pod's CSI mount.
     fn of_record(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         let plugin = self.pods.join(pod_uid).join("plugins").join(POD_PLUGIN);
         plugin.join(&volume_data.spec_name)
     }
 
-    /// Returns the directory of the volume data of a staged volume.
+    /// Returns the directory that holds the metadata file of a staged volume.
     fn of_volume(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
             let device = self
@@ -222,8 +225,8 @@ impl VolumePaths {
         self.device_entry(pod_uid, &volume_data.pod_plugin(), volume_data)
     }
 
-    /// Links the device in the pod's directory. Removes the link of version 0.4.0, and the volume data that versions up to 0.3.0 keep in
-    /// place of a link.
+    /// Creates the symbolic link to a block volume's device in the pod's directory. It first removes what older versions left there: the
+    /// link that version 0.4.0 put at another path, and the volume data that versions up to 0.3.0 kept in place of a link.
     fn link_device(&self, pod_uid: &str, volume_data: &VolumeData) -> io::Result<()> {
         let link = self.device_link(pod_uid, volume_data);
         for plugin in [LINKS_OF_0_4, POD_PLUGIN] {
@@ -426,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_has_one_link_at_the_kubelets_path_also_after_an_upgrade() {
+    fn a_block_volume_has_exactly_one_symlink_at_the_kubelets_path_even_after_an_upgrade() {
         for (driver, plugin) in [
             ("disks.example", "kubernetes.io~csi"),
             (crate::claims::LOCAL_PATH, "kubernetes.io~local-volume"),

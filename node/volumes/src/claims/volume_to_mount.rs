@@ -1,5 +1,5 @@
-//! Resolves a pod's volume that a driver provides: its claim, the PersistentVolume, and all that follows from them. Pure except for the
-//! requests to the API.
+//! Resolves a pod's volume that a driver provides: finds its claim and its PersistentVolume, and derives the mount settings from them. It
+//! does no I/O other than requests to the API.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/populator`.
 
@@ -18,7 +18,7 @@ use super::source::Source;
 use crate::driver::{AccessMode, AccessType, VolumeUse};
 use crate::{FAILED_MOUNT, Failure, OperationError};
 
-/// The finalizer that keeps a claim that is being deleted for the pods that use it.
+/// The finalizer that delays the deletion of a claim while pods use it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
 /// The annotation on a PersistentVolume that names the group of its files.
@@ -39,7 +39,7 @@ pub(super) struct VolumeToMount {
     pub(super) options: Vec<String>,
     pub(super) modes: Vec<AccessMode>,
     pub(super) read_only: bool,
-    /// The group that containers need to have for the PersistentVolume's files.
+    /// The id of the group that owns the PersistentVolume's files, from the volume's annotation. Containers need to be in this group.
     pub(super) group: Option<i64>,
     /// The capacity of the PersistentVolume.
     pub(super) capacity: Option<Quantity>,

@@ -1,4 +1,4 @@
-//! Converts between the agent's volume types and CSI's messages. Pure.
+//! Converts between the agent's volume types and CSI's messages. It does no I/O.
 
 use xebec_proto::csi as pb;
 use xebec_proto::csi::volume_capability::{
@@ -30,7 +30,8 @@ pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::
     }
 }
 
-/// Converts an access mode to CSI's. Without `single_writer`, a driver has one mode for both a single pod and several pods on a node.
+/// Converts a Kubernetes access mode to the CSI one. `single_writer` says whether the driver distinguishes a single pod from several pods
+/// on one node. If it does not, `ReadWriteOnce` and `ReadWriteOncePod` map to the same mode.
 fn mode(mode: AccessMode, single_writer: bool) -> Mode {
     match mode {
         AccessMode::ReadOnlyMany => Mode::MultiNodeReaderOnly,

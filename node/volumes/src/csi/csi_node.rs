@@ -1,5 +1,5 @@
-//! Publishes the drivers of this node: in its CSINode object, and on the Node object as the drivers' topology labels and their ids for the
-//! node.
+//! Publishes this node's CSI drivers. They are listed in the node's CSINode object. The Node object gets each driver's topology labels, and
+//! the id by which each driver knows the node.
 //!
 //! Upstream: `pkg/volume/csi/nodeinfomanager`.
 
@@ -135,7 +135,7 @@ impl CsiNode {
         self.label(driver, None).await
     }
 
-    /// Changes the list of drivers in the CSINode, which is made if there is none.
+    /// Applies `change` to the list of drivers in this node's CSINode. The CSINode is created if it does not exist.
     async fn change(&self, change: impl Fn(&mut Vec<CSINodeDriver>)) -> Result<(), NodeInfoError> {
         let _guard = self.lock.lock().await;
         for _ in 1..TRIES {

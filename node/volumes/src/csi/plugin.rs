@@ -1,4 +1,5 @@
-//! A driver behind a socket: the trait `Driver` in calls of CSI's node service. Nothing is decided here.
+//! Implements the trait `Driver` for a CSI plugin behind a socket, by calling the plugin's CSI node service. This module only translates
+//! the calls, and makes no decisions.
 //!
 //! Upstream: `pkg/volume/csi/csi_client.go`.
 

@@ -16,7 +16,7 @@ fn flags() -> MsFlags {
     MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV
 }
 
-/// Mounts the view on `target`, an empty directory.
+/// Mounts `view`, a read-only containerd snapshot of an image, on the empty directory `target`.
 pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), MountError> {
     let failed = |source| MountError::Mount {
         fs_type: view.kind.clone(),

@@ -1,4 +1,5 @@
-//! containerd's own service for snapshots, on the socket of CRI: read-only views of images that it has unpacked.
+//! A client for containerd's snapshots service, which is served on the same socket as CRI. It creates read-only views of the images that
+//! containerd has unpacked.
 
 use std::collections::HashMap;
 
@@ -26,7 +27,7 @@ struct ViewRequest {
     labels: HashMap<String, String>,
 }
 
-/// A request about a snapshot that exists.
+/// A gRPC request to containerd that names an existing snapshot.
 #[derive(Clone, PartialEq, Message)]
 struct SnapshotRequest {
     #[prost(string, tag = "1")]

@@ -1,6 +1,7 @@
-//! Computes how much of the node's disk is available for volumes: the free space, less what pods, images and logs need. Pure.
+//! Computes how much of the node's disk is available for volumes: the free space, less what pods, container images and logs need. It does
+//! no I/O.
 //!
-//! An image takes its whole size at once, so space that was promised to claims is no longer free.
+//! A volume's image file is allocated at its full size at once, so space that was promised to claims does not count as free.
 
 use node_core::thresholds::{Resource, Supply, Thresholds};
 use tonic::Status;
@@ -8,20 +9,21 @@ use tonic::Status;
 use crate::driver::Result;
 
 const MIB: u64 = 1 << 20;
-/// The maximum headroom. Volumes leave twice the eviction threshold free above that threshold, up to this limit. By default they then stop
-/// where image garbage collection begins, and a large pull evicts no pod.
+/// The upper limit, in bytes, on the headroom, which is the space that local volumes leave free in addition to the eviction threshold. The
+/// headroom is twice that threshold, up to this limit. With default settings, volumes then fill the disk only to the level at which image
+/// garbage collection begins, and a large image pull evicts no pod.
 const MAX_HEADROOM_BYTES: u64 = 20 << 30;
 
 /// The disk space that volumes must leave free.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reserved {
     pub(super) eviction: Thresholds,
-    /// Bytes that the administrator holds back for the system.
+    /// The number of bytes that the administrator has reserved for the system.
     pub(super) system: u64,
 }
 
 impl Reserved {
-    /// Bytes that new volumes may still take, in whole MiB.
+    /// Returns the number of bytes on `disk` that are still available for new volumes, rounded down to whole MiB.
     pub(super) fn capacity(&self, disk: Supply) -> u64 {
         disk.free.saturating_sub(self.for_new(disk.all)) / MIB * MIB
     }
@@ -32,8 +34,8 @@ impl Reserved {
         pressure + headroom + self.system
     }
 
-    /// Returns the bytes that kept (deleted but retained) volumes must leave free on a disk of `all` bytes. This is less than for new
-    /// volumes, so that a node that is full of volumes can still keep them.
+    /// Returns how many bytes must stay free on a disk of `all` bytes when the data of deleted volumes is kept on it. This is less than
+    /// must stay free when a volume is created, so that a node that is full of volumes can still keep deleted ones.
     pub(super) fn for_kept(&self, all: u64) -> u64 {
         let (pressure, headroom) = self.threshold_and_headroom(all);
         pressure + headroom / 2
@@ -44,12 +46,13 @@ impl Reserved {
         (pressure, pressure.saturating_mul(2).min(MAX_HEADROOM_BYTES))
     }
 
-    /// Returns an error if allocating `bytes` would not leave the node its reserve.
+    /// Returns an error if allocating `bytes` on `disk` would use space that is reserved for the node.
     pub(super) fn admit(&self, disk: Supply, bytes: u64) -> Result<()> {
         Self::fit(bytes, self.capacity(disk))
     }
 
-    /// Checks that `bytes` fit for a restored volume, which may use the headroom because its data would otherwise be lost.
+    /// Checks that the disk has room for a restored volume of `bytes`. Unlike a new volume, it may use the headroom above the eviction
+    /// threshold, because its data would otherwise be lost.
     pub(super) fn admit_restored(&self, disk: Supply, bytes: u64) -> Result<()> {
         let (pressure, _) = self.threshold_and_headroom(disk.all);
         Self::fit(bytes, disk.free.saturating_sub(pressure + self.system))
@@ -76,7 +79,8 @@ pub(super) fn rounded(bytes: u64, least: u64) -> Result<u64> {
         .ok_or_else(|| Status::invalid_argument(format!("{bytes} bytes are too many for a volume")))
 }
 
-/// Returns the unit, MiB or GiB, in which an amount is shown. It is coarse so that the same problem has the same message a second later.
+/// Returns the size in bytes of the unit, MiB or GiB, in which the amount `bytes` is shown. The unit is coarse, so that the message about a
+/// problem does not change from one second to the next.
 fn unit(bytes: u64) -> u64 {
     const GIB: u64 = 1 << 30;
     if bytes < 4 * GIB { MIB } else { GIB }
@@ -93,7 +97,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn volume_capacity_leaves_the_node_its_reserve() {
+    fn capacity_for_volumes_excludes_the_disk_space_reserved_for_the_node() {
         let check = |all: u64, free: u64, system: u64, expect: u64| {
             let eviction = "nodefs.available<5%".parse().expect("valid");
             let capacity = Reserved { eviction, system }.capacity(Supply { free, all });

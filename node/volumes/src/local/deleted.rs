@@ -1,4 +1,5 @@
-//! The operations on deleted volumes for the leader, an administrator and the eviction manager, and the loop that expires them.
+//! The operations on deleted volumes whose data is still kept, which the leader, an administrator and the eviction manager request. It also
+//! has the loop that removes such volumes when their retention time ends.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use super::{IMAGE, LocalVolumes, Node, ProvisionedVolume, filesystem, folder, im
 use crate::driver::Result;
 use crate::exec::blocking;
 
-/// How often the age of kept volumes and the free space beside them are checked.
+/// The interval at which the age of retained deleted volumes, and the free space on their disk, are checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// A request to keep a deleted volume: for which claim, and for how long.
@@ -28,7 +29,8 @@ pub struct KeepRequest {
 }
 
 impl LocalVolumes {
-    /// Sets the recorder through which the Node gets an Event when kept data is removed before its time.
+    /// Sets the recorder for the Events that the Node gets when the retained data of a deleted volume is removed before its retention
+    /// period ends.
     pub fn record_events(&self, recorder: Recorder) {
         let node = &self.current;
         node.kept
@@ -153,7 +155,7 @@ fn warn(status: &Status) {
     );
 }
 
-/// Frees the blocks of an image that hold no data.
+/// Frees the disk blocks of a volume's image file that hold no data.
 fn release_unused(image: &Path, description: &Description) -> Result<()> {
     let free = match &description.fs_type {
         Some(name) if description.used => filesystem::kind(name)?.free_ranges(image),

@@ -1,6 +1,6 @@
-//! The file systems that a local volume may have: how each is made, checked and grown, with what suits a database.
+//! The file systems that a local volume may have, and how each is created, checked and grown, with settings that suit a database.
 //!
-//! It must not know where images are stored or who uses them.
+//! This module must not know where images are stored or who uses them.
 
 use std::fs::File;
 use std::ops::Range;
@@ -27,7 +27,8 @@ pub(super) struct Kind {
     pub(super) name: &'static str,
     /// The size in bytes of the smallest file system that this type's tools can create.
     pub(super) least_bytes: u64,
-    /// The program and arguments that create the file system. They discard no blocks to the host, since the blocks were reserved.
+    /// The program and arguments that create the file system. The arguments turn off the discarding of blocks, which would return the
+    /// volume's reserved space to the host.
     make: (&'static str, &'static [&'static str]),
     /// The function that reads the file system's size in bytes from the beginning of its image.
     size: fn(&[u8]) -> Option<u64>,
@@ -289,7 +290,7 @@ mod tests {
 
     /// Each file system type is created with its own tool, and its size must equal that of its file.
     #[test]
-    fn file_system_sizes_are_read_as_the_tools_write_them() {
+    fn file_system_needs_expansion_only_after_its_image_file_has_grown() {
         let directory = tempfile::tempdir().expect("a directory");
         let image = directory.path().join("image");
         for kind in &KINDS {

@@ -1,7 +1,8 @@
-//! The folder of each local volume: `HANDLE/` with its data and a description.
+//! Manages the folder of each local volume, `HANDLE/`, which holds the volume's data and a metadata file.
 //!
-//! A volume is made beside its final path (`.new-HANDLE`) and then renamed; it is renamed (`.gone-HANDLE`) before it is removed. So a crash
-//! leaves a whole volume or none, and `sweep` removes the rest. It must not know what the data are.
+//! A new folder is created as `.new-HANDLE` and then renamed to its final name. Before removal, it is renamed to `.gone-HANDLE`. So a crash
+//! leaves either a complete volume or none, and `sweep` removes the leftovers. This module must not depend on the format of a volume's
+//! data.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -19,8 +20,9 @@ use crate::driver::Result;
 const DESCRIPTION: &str = "volume.json";
 const NEW: &str = ".new-";
 const GONE: &str = ".gone-";
-/// The name of the directory that holds the folders of deleted volumes that are kept. Agents before 0.4, which would never free that space,
-/// remove it at their start because of its prefix. No handle begins with `_`.
+/// The name of the directory that holds the folders of deleted volumes whose data is kept for a while. Its prefix `.gone-` makes agents
+/// older than 0.4, which would otherwise never free that space, remove it at their start. It cannot collide with a volume's folder, because
+/// no volume handle begins with `_`.
 const KEPT: &str = ".gone-_kept";
 /// The maximum length of a volume handle in bytes, the same as for the names of PersistentVolumes.
 const MAX_HANDLE_BYTES: usize = 253;
@@ -29,20 +31,21 @@ const MAX_HANDLE_BYTES: usize = 253;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Description {
-    /// The size in bytes that the claim was promised.
+    /// The volume's size in bytes, as it was granted to its claim.
     pub(super) bytes: u64,
     /// The file system type, or `None` for a raw device.
     pub(super) fs_type: Option<String>,
     /// `NAMESPACE/NAME` of the claim that the volume was created for, so that somebody who looks for lost data can identify it.
     #[serde(default)]
     pub(super) claim: String,
-    /// The project quota that limits the volume's size; `None` for an image, which cannot grow by itself.
+    /// The id of the file system project quota that limits the volume's size. It is `None` for a volume in an image file, whose size is
+    /// already fixed by that file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) project: Option<u32>,
     /// Whether a pod may have written to the volume.
     #[serde(default)]
     pub(super) used: bool,
-    /// The volume's deletion, which is set from then until a pod uses the volume again.
+    /// The record of the volume's deletion. It is set when the volume is deleted, and cleared when a pod uses the volume again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) deletion: Option<Deletion>,
 }
@@ -56,7 +59,7 @@ pub(super) struct Deletion {
     pub(super) until: Timestamp,
 }
 
-/// The folders of all volumes.
+/// The root directory that holds one folder for each local volume.
 pub(super) struct Folders {
     root: PathBuf,
 }
@@ -97,7 +100,7 @@ impl Folders {
         Ok(Folders { root })
     }
 
-    /// The folders of the deleted volumes that are kept below `root`.
+    /// Returns a handle to the folders below `root` in which deleted volumes are retained.
     pub(super) fn kept_in(root: &Path) -> Folders {
         let root = root.join(KEPT);
         Folders { root }

@@ -34,7 +34,8 @@ fn fill(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("data"), "data").map_err(failed(folder))
 }
 
-/// Runs `work` with a crash after each number of steps, until it ends without one; `verify` sees what the next start finds.
+/// Runs `work` repeatedly with a simulated crash after 0, 1, 2, … steps, until it completes without crashing. After each run, `verify` gets
+/// the volume description that the next start would find.
 fn with_crashes(
     prepare: impl Fn(&Folders),
     work: impl Fn(&Folders) -> Result<()>,
@@ -78,7 +79,7 @@ fn volume_is_created_completely_or_not_at_all_despite_a_crash() {
 }
 
 #[test]
-fn volume_description_is_old_or_new_after_a_crash() {
+fn crash_during_an_update_leaves_either_the_old_or_the_new_volume_description() {
     let made = |folders: &Folders| folders.create("v", &description(1), fill).expect("made");
     let expand = |folders: &Folders| folders.describe("v", &description(2));
     let either = |found: Option<Description>| {

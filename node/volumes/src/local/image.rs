@@ -54,8 +54,8 @@ pub(super) fn reserve(
     file.sync_all().map_err(failed)
 }
 
-/// Releases an image's blocks in `free`, and those that were never written. The file keeps its size. It must not be attached to a loop
-/// device.
+/// Deallocates the blocks of an image file that are in the byte ranges `free`, and those that were never written. The file keeps its size.
+/// It must not be attached to a loop device.
 pub(super) fn release_unused(image: &Path, free: &[Range<u64>]) -> io::Result<()> {
     let file = File::options().write(true).open(image)?;
     file.sync_all()?;

@@ -1,6 +1,7 @@
 //! Deleted volumes that the node keeps for a while, so that the deletion of their claim can be undone (ADR 0124).
 //!
-//! A volume's folder is renamed into its directory's folder for kept volumes, and back. `retention` decides which of them are removed.
+//! To keep a volume, its folder is moved into a subfolder for kept volumes in the same volume directory. To restore it, the folder is moved
+//! back. `retention` decides which kept volumes are removed.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,16 +33,16 @@ pub(super) struct KeptVolume {
     /// The bytes that removing the volume frees on the disk.
     pub(super) bytes: u64,
     pub(super) inodes: u64,
-    /// The part of the volume's quota that it does not use. That space is promised to it again when it is restored.
+    /// The unused part of the volume's quota, in bytes. That space is reserved for the volume again when it is restored.
     pub(super) unused_quota: u64,
 }
 
-/// The kept volumes of all directories, which may share a disk.
+/// The deleted volumes whose data is still kept, in all of the node's volume directories. Several of these directories may be on one disk.
 pub(super) struct Kept {
     roots: Vec<Folders>,
     /// The lock that is held while a kept volume is added, restored or removed.
     lock: Mutex<()>,
-    /// The notification of capacity changes, which is shared with all volume directories.
+    /// Notified when the node's capacity for volumes changes. All volume directories share this `Notify`.
     pub(super) changed: Arc<Notify>,
     /// The recorder of Events, with the name of the node.
     pub(super) recorder: OnceLock<(Recorder, String)>,
@@ -72,14 +73,15 @@ impl Kept {
         all
     }
 
-    /// Returns the kept volumes on the file system of `path`.
+    /// Returns the deleted volumes whose data is still kept on the same file system as `path`.
     pub(super) fn beside(&self, path: &Path) -> Vec<KeptVolume> {
         let (mut all, device) = (self.all(), device_of(path));
         all.retain(|volume| volume.device == device);
         all
     }
 
-    /// Moves a volume from `from` to the kept volumes. Its description must already record its deletion.
+    /// Moves the volume `handle` from the folders `from` to the folders of retained deleted volumes. The volume's description must already
+    /// record that it was deleted.
     pub(super) fn add(&self, from: &Folders, handle: &str) -> Result<()> {
         self.remove("another volume of its name was deleted", |mut all| {
             all.retain(|volume| volume.handle == handle);
@@ -90,7 +92,8 @@ impl Kept {
         from.move_to(handle, &Folders::kept_in(from.root()))
     }
 
-    /// Moves a kept volume back to `to`, unless it was removed meanwhile.
+    /// Restores a deleted volume whose data was kept, by moving it back to the volume directory `to`. Fails if the volume has since been
+    /// removed or replaced.
     pub(super) fn restore(&self, volume: &KeptVolume, to: &Folders) -> Result<()> {
         let _held = self.lock.lock();
         let (folders, handle) = (&self.roots[volume.root], &volume.handle);
@@ -120,8 +123,8 @@ impl Kept {
         outcome.map(|()| chosen)
     }
 
-    /// Deletes the oldest kept volumes on the file system of `path`, until their `size` adds up to `needed`. Returns whether it deleted
-    /// any.
+    /// Frees space by removing the oldest deleted volumes whose data is still kept on the file system of `path`, until their `size` adds up
+    /// to `needed`. Returns whether it removed any.
     pub(super) fn free(
         &self,
         path: &Path,
@@ -139,8 +142,11 @@ impl Kept {
         Ok(!removed?.is_empty())
     }
 
-    /// Deletes kept volumes to free `needed` bytes on the file system of `path` for a volume of `claim`. Deletes nothing if that claim has
-    /// to wait for volumes that must be spared.
+    /// Frees `needed` bytes on the file system of `path` for a new volume of `claim`, by deleting volumes that were kept after their claims
+    /// were deleted.
+    ///
+    /// If `claim` replaces a deleted claim of the same name, the kept volumes of its namespace are protected, so that an undo stays
+    /// possible. If the other kept volumes do not free enough, it deletes nothing and fails.
     pub(super) fn make_room(&self, path: &Path, needed: u64, claim: &str) -> Result<()> {
         if needed == 0 {
             return Ok(());

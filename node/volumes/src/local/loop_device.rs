@@ -40,7 +40,7 @@ fn file_behind(name: &OsStr) -> Option<PathBuf> {
     Some(PathBuf::from(file))
 }
 
-/// The device that a file is attached to.
+/// Returns the path of the loop device that `file` is attached to, if there is one.
 pub(super) fn of(file: &Path) -> Option<PathBuf> {
     below(file).into_iter().next().map(|(device, _)| device)
 }

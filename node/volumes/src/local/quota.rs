@@ -11,7 +11,8 @@ use crate::exec::{run, text};
 
 /// The mount options that enable and enforce project quotas, on ext4 and on xfs.
 const QUOTA_OPTIONS: [&str; 2] = ["prjquota", "pquota"];
-/// The programs that assign a directory to its project, and set the project's limit.
+/// The programs that are needed for file system project quotas: `chattr` assigns a directory to a project, and `setquota` sets the
+/// project's limit.
 const TOOLS: [&str; 2] = ["chattr", "setquota"];
 /// The first project id that volumes use. Lower ids are left to users and to other programs that assign project ids.
 pub(super) const FIRST_PROJECT: u32 = 1_480_000_000;

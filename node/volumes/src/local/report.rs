@@ -32,8 +32,7 @@ const MAX_USED: usize = 400;
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
 /// The window within which changes are reported together, since volumes are created in groups and used at once.
 const BATCH_WINDOW: Duration = Duration::from_secs(1);
-/// The divisor of the capacity that gives the smallest change that is reported. A change of less than `MIN_CHANGE_BYTES` is not reported
-/// either.
+/// A change of the capacity is reported only if it is at least the capacity divided by this number, and at least `MIN_CHANGE_BYTES`.
 const MIN_CHANGE_DIVISOR: u64 = 16;
 const MIN_CHANGE_BYTES: u64 = 256 << 20;
 
@@ -162,7 +161,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn small_capacity_changes_are_not_written() {
+    fn small_changes_of_the_storage_capacity_cause_no_new_report() {
         let report = |capacity, unused: &str| CapacityReport {
             capacity,
             unused: unused.into(),

@@ -1,4 +1,5 @@
-//! Decides which kept volumes are removed: by age, by number, and to free their space. Pure; lists are in the order of deletion.
+//! Decides which of the deleted volumes that the node still keeps are removed: by age, by number, and to free their space. It does no I/O.
+//! Lists of volumes are ordered by their time of deletion.
 
 use std::time::{Duration, Instant};
 
@@ -8,13 +9,14 @@ use super::kept::KeptVolume;
 
 /// The maximum number of kept volumes. Each takes about 80 bytes in an annotation of the Node.
 const MAX_KEPT: usize = 200;
-/// How long a deleted volume is still kept if it expired while the agent was down, or through a jump of the clock. Its claim may already
-/// have been restored, and the clock may be wrong.
+/// The extra time for which a deleted volume's data is kept if its retention time ended while the agent was down, or because the clock
+/// jumped. In those cases its claim may already have been restored, or the clock may be wrong.
 const GRACE: Duration = Duration::from_secs(1800);
 /// The amount that the wall clock may gain between two checks before it counts as having jumped.
 const MAX_DRIFT: Duration = Duration::from_secs(60);
 
-/// Returns the volume that must be removed before another is kept: the oldest of the namespace that has the most.
+/// Returns the retained volume that must be removed to make room for another one, or an empty list if the limit has not been reached. It is
+/// the oldest volume of the namespace that has the most retained volumes.
 pub(super) fn over_limit(all: Vec<KeptVolume>) -> Vec<KeptVolume> {
     if all.len() < MAX_KEPT {
         return Vec::new();
@@ -35,17 +37,19 @@ fn namespace_of(claim: &str) -> &str {
     claim.split('/').next().unwrap_or_default()
 }
 
-/// Splits `all` into the volumes that a new volume for `claim` must spare, and the others.
+/// Splits `all`, the deleted volumes whose data is kept, into those that must not be removed to make room for a new volume of `claim`, and
+/// the others.
 ///
-/// A controller replaces a deleted claim at once, and the empty successor must not remove what an undo needs. That includes the
-/// namespace's other volumes, or two successors would each remove the other's predecessor.
+/// A controller recreates a deleted claim at once, and the new, empty volume must not displace the data that an undo needs. All kept
+/// volumes of the claim's namespace are protected, because two recreated claims could otherwise each remove the other's old volume.
 pub(super) fn spared_by(claim: &str, all: Vec<KeptVolume>) -> (Vec<KeptVolume>, Vec<KeptVolume>) {
     let is_successor = !claim.is_empty() && all.iter().any(|volume| volume.claim == claim);
     all.into_iter()
         .partition(|volume| is_successor && namespace(volume) == namespace_of(claim))
 }
 
-/// The oldest volumes whose `size` adds up to `needed`, without those that a later and larger one makes unnecessary.
+/// Chooses the retained volumes to remove in order to free `needed`, as measured by `size`. It prefers the oldest volumes, but keeps an old
+/// one if removing a newer and larger one, which is needed anyway, frees enough.
 pub(super) fn to_free(
     mut all: Vec<KeptVolume>,
     needed: u64,
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn recreated_claim_spares_the_kept_volumes_of_its_namespace() {
+    fn kept_volumes_of_a_namespace_are_not_deleted_to_make_room_for_its_recreated_claim() {
         let all = ["shop/db", "shop/logs", "ci/db"].map(|claim| volume(claim, 1));
         for (claim, spared) in [("shop/db", 2), ("ci/db", 1), ("shop/new", 0), ("", 0)] {
             assert_eq!(spared_by(claim, all.to_vec()).0.len(), spared, "{claim}");
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_namespace_displaces_only_its_own_kept_volumes() {
+    fn oldest_kept_volume_of_the_busiest_namespace_is_deleted_when_there_are_too_many() {
         let mut all = vec![volume("shop/db", 1), volume("ci/first", 1)];
         all.resize(MAX_KEPT - 1, volume("ci/later", 1));
         assert_eq!(over_limit(all.clone()), []);
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_restart_nor_a_clock_jump_expires_kept_volumes_at_once() {
+    fn restart_or_clock_jump_does_not_at_once_expire_the_retained_data_of_deleted_volumes() {
         let (start, wall) = (Instant::now(), |s| Timestamp::from_second(s).unwrap());
         let mut expiry = Expiry::new(wall(100), start);
         let mut check = |clock: i64, elapsed: u64, expect: [bool; 3]| {

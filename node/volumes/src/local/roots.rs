@@ -30,7 +30,7 @@ fn recorded(agent_dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// The folders of the volumes that are outside the data directory.
+/// Returns the directories of the local volumes that are stored outside the agent's data directory.
 pub fn outside_volumes(agent_dir: &Path) -> Vec<PathBuf> {
     let roots = recorded(agent_dir).unwrap_or_default().into_iter();
     let roots = roots.filter_map(|root| root.canonicalize().ok());

@@ -26,7 +26,7 @@ fn missing() -> Option<String> {
     absent.or_else(|| (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".into()))
 }
 
-/// A node with volumes, and the paths where a pod has one.
+/// A test fixture: a node's local volumes in a temporary directory, which also holds the paths at which pods mount them.
 struct Fixture {
     directory: tempfile::TempDir,
     volumes: LocalVolumes,
@@ -79,8 +79,8 @@ impl Fixture {
         target
     }
 
-    /// Unpublishes and unstages a volume as an agent does, while another process has a copy of the mounts, like one that `ip netns exec`
-    /// starts.
+    /// Unpublishes and unstages a volume as an agent does. Meanwhile another process holds a copy of the mounts in its own mount namespace,
+    /// as a process started by `ip netns exec` would.
     async fn take(&self, volume: &VolumeUse, target: &Target) {
         let mut other = std::process::Command::new("unshare")
             .args(["--mount", "sh", "-c", "echo; exec cat"])
@@ -295,7 +295,7 @@ async fn restarted_agent_recovers_volumes_in_use_and_unfinished_operations() {
 }
 
 #[tokio::test]
-async fn raw_block_volume_is_given_as_a_device_and_cannot_be_mounted() {
+async fn raw_block_volume_is_published_as_a_device_and_cannot_be_mounted() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -344,7 +344,7 @@ async fn raw_block_volume_is_given_as_a_device_and_cannot_be_mounted() {
 
 /// Checks that a lost image file is not recreated, since a pod would mistake an empty replacement for its volume.
 #[tokio::test]
-async fn an_image_that_is_lost_is_not_recreated() {
+async fn missing_image_file_of_a_volume_is_not_recreated_by_staging_or_expanding() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

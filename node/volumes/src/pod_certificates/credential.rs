@@ -1,4 +1,4 @@
-//! A pod's private key with its certificate, the volume files that are derived from them, and their renewal time. Pure.
+//! A pod's private key with its certificate, the volume files that are derived from them, and their renewal time. It does no I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
@@ -25,7 +25,8 @@ pub(crate) struct Credential {
 }
 
 impl Credential {
-    /// Returns the signer's answer to a request for `key`, or `None` if it has not answered yet.
+    /// Returns the credential that the signer has issued in `request` for the private key `key`, or an error if the request was denied or
+    /// has failed. Returns `None` if the signer has not answered yet.
     pub(super) fn from_answer(
         request: &PodCertificateRequest,
         key: &str,
@@ -83,7 +84,8 @@ impl Credential {
         }
     }
 
-    /// Returns the warnings about a certificate that is not renewed, in order, each with its time, reason and message.
+    /// Returns the warnings to report if this certificate is not renewed, ordered by time. Each holds the time at which it is due, its
+    /// reason and its message.
     pub(super) fn warnings(&self) -> [(Timestamp, &'static str, &'static str); 2] {
         let mut warnings = [
             (

@@ -1,4 +1,4 @@
-//! Generates a pod's private key, with the empty PKCS #10 request that proves its possession.
+//! Generates a pod's private key, and an empty PKCS #10 request that proves possession of the key.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::Ed25519KeyPair;

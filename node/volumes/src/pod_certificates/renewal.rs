@@ -17,7 +17,8 @@ use crate::error::CertificateError;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The shortest time between two certificates. On a node whose clock is far ahead, each certificate is due at once.
+/// The minimum time between two renewals of a certificate. It is needed on a node whose clock is far ahead, where each new certificate is
+/// immediately due for renewal.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum interval between two checks of the wall clock.
 const CLOCK_PERIOD: Duration = Duration::from_secs(60);
@@ -58,7 +59,8 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    /// Runs until a request is refused. That is final, as in the kubelet, but a certificate that the pod has stays in use.
+    /// Obtains and renews the pod's certificate until a certificate request is denied or fails. As in the kubelet, no further request is
+    /// made then, but a certificate that the pod already has stays in use.
     pub(super) async fn run(self) {
         loop {
             let current = match &*self.state.borrow() {
@@ -104,7 +106,7 @@ impl Renewal {
         self.changed.notify_one();
     }
 
-    /// Gets a certificate for a new key. Every failure is retried, unless it is the signer's answer.
+    /// Generates a new key, and obtains a certificate for it. Every failed request is retried, except one that the signer has refused.
     async fn obtain(&self) -> Result<Credential, CertificateError> {
         let key = self
             .requests

@@ -90,7 +90,8 @@ impl Requests {
     }
 }
 
-/// Waits for the answer to the request with this namespace and name. Returns `None` if the request is deleted first.
+/// Waits for the signer's answer to the PodCertificateRequest whose namespace and name are in `name`. Returns `None` if the request is
+/// deleted first.
 async fn answer(
     watched: &WatchedList<PodCertificateRequest>,
     name: &(String, String),

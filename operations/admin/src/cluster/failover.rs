@@ -1,4 +1,4 @@
-//! Chooses a master that is ready. That happens before a command's requests, so no write is sent twice (docs/adr/0111).
+//! Chooses a master that is ready. The choice is made before a command sends its requests, so that no write is sent twice (docs/adr/0111).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ pub struct Connection {
     pub client: Client,
     /// The host and port of the master that the client is connected to.
     pub server: String,
-    /// The reason why the kubeconfig's master is not used, if another master is.
+    /// If the connection has failed over to another master, the reason why the master in the kubeconfig is not used.
     pub detour: Option<String>,
     config: Config,
     masters: Addresses,

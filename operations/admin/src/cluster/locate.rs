@@ -11,7 +11,8 @@ use masters::data_dir::DATA_DIR;
 
 use super::ClusterAccess;
 
-/// The default path of the copy of the admin kubeconfig, which is used if flags give only the copy's mode, group or server.
+/// The default path to which a copy of the admin kubeconfig is written. It is used if the flags set the copy's file mode, group or server,
+/// but not its path.
 pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 
 const ADMIN: &str = "server/admin.kubeconfig";

@@ -126,7 +126,8 @@ pub async fn run(args: Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether the undo covers a single change and `step` concerns that change's object. Continuing without that object makes no sense.
+/// Returns whether the undo is pointless without `step`. That is the case if the undo covers a single change, and `step` concerns that
+/// change's object.
 fn is_essential(plan: &Plan, step: &Step) -> bool {
     plan.more_changes.is_empty() && step.object == plan.change.object()
 }
@@ -189,7 +190,7 @@ impl Session<'_> {
         Ok(left)
     }
 
-    /// Returns the namespace of the undo, or `None` for the whole cluster.
+    /// Returns the namespace to which the undo is limited, or `None` if it covers the whole cluster.
     fn namespace(&self) -> Option<&str> {
         let is_everywhere =
             self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
@@ -197,7 +198,8 @@ impl Session<'_> {
         self.args.namespace.as_deref().or(default)
     }
 
-    /// Sends the query, and retries until the response reports nothing that a retry could fix.
+    /// Sends the undo request, and returns the plan in the response. It retries as long as the request fails, or the plan reports a
+    /// problem, in a way that a retry could fix.
     async fn ask(&mut self) -> Result<Plan> {
         let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
         loop {

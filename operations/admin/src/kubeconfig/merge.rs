@@ -19,8 +19,11 @@ pub struct Target {
 }
 
 impl Target {
-    /// Opens the kubeconfig to merge into. Fails if it has another cluster under `name`, or uses `context`, which also names the user, for
-    /// another cluster.
+    /// Opens the kubeconfig `file` into which `cluster` will be merged under `name`. `context` is the name for both the new context and its
+    /// user.
+    ///
+    /// Fails if the file already has a different cluster under `name`, or already uses `context` as a context or user name for another
+    /// cluster.
     pub fn open(file: &Path, name: &str, cluster: &Value, context: &str) -> Result<Self> {
         // A link stays a link.
         let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;

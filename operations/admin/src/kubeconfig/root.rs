@@ -22,7 +22,7 @@ pub fn create(admin: &Path) -> bool {
     file_of_root().is_some_and(|file| create_at(&file, admin).unwrap_or(false))
 }
 
-/// Removes the file of [`create`], unless other clusters or users were added to it.
+/// Removes the kubeconfig of root that [`create`] wrote, unless other clusters or users were added to it.
 pub fn remove(admin: &Path) -> Result<()> {
     let file = file_of_root().filter(|file| is_only_for(file, admin));
     Ok(file.map_or(Ok(()), |file| atomic_file::remove(&file))?)
@@ -67,7 +67,8 @@ fn is_only_for(file: &Path, admin: &Path) -> bool {
         .is_some_and(|content| content["users"] == users(admin) && content["clusters"][1].is_null())
 }
 
-/// Returns the path of root's kubeconfig, or `None` if sudo has kept the `HOME` of a user who could not read the master's files.
+/// Returns the path of root's kubeconfig, `$HOME/.kube/config`. Returns `None` if root does not own `HOME`, as when sudo has kept the
+/// `HOME` of a user who could not read the master's files.
 fn file_of_root() -> Option<PathBuf> {
     let home =
         std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));

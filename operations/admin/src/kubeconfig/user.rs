@@ -17,7 +17,8 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the user's entry of a kubeconfig. The key is made here, and never sent.
+/// Has the cluster issue a client certificate for the `wanted` user, binds the user's role if one is given, and returns the user's entry
+/// for a kubeconfig. The private key is generated locally, and is never sent to the cluster.
 pub async fn create(client: &Client, wanted: &User, namespace: Option<&str>) -> Result<Value> {
     let user = wanted.name.as_str();
     ensure!(

@@ -1,4 +1,4 @@
-//! Derives the status of the continuous backup from the masters' reports. Pure.
+//! Derives the status of the continuous backup from the masters' reports. It does no I/O.
 
 use masters::backups::continuous::Status;
 

@@ -65,7 +65,8 @@ impl Local {
         }
     }
 
-    /// Returns whether the kubeconfig is missing for a known reason, so that no API is expected.
+    /// Returns whether the kubeconfig is missing for a known reason: this machine is an agent or a witness, or has local problems. In that
+    /// case no API is expected to be reachable.
     pub fn expects_no_api(&self, cluster: &ClusterAccess) -> bool {
         let has_no_api = (self.is_agent || self.is_witness) && cluster.named_kubeconfig().is_none();
         !cluster.path().exists() && (has_no_api || self.has_problems)
@@ -83,7 +84,7 @@ impl Local {
         }
     }
 
-    /// The advice for an API that does not respond.
+    /// Returns the advice that is shown to the user when the API server does not respond.
     pub fn api_fix(&self) -> String {
         let master = self.report.as_ref().and_then(|r| r.master.as_ref());
         match master.map(Vec::is_empty) {

@@ -87,8 +87,8 @@ pub async fn ask(cluster: &ClusterAccess, client: &Client) -> Result<Vec<Master>
     Ok(join_all(asked).await)
 }
 
-/// Returns the URL of a member's API, and guesses it from the peer URL if the member has none. A master that cannot write loses the lease
-/// with its URL, yet is the one with something to report.
+/// Returns the URL of a member's API. If the member has published none, the URL is guessed from its peer URL. This matters because a master
+/// that cannot write loses the lease that holds its URL, and that is the master that has a problem to report.
 fn api_url(member: &Member, port: u16) -> Result<String> {
     let guessed = || {
         let (host, _) = member.peer_urls.first()?.rsplit_once(':')?;

@@ -1,4 +1,4 @@
-//! The nodes, and the problems that their conditions show.
+//! Lists the cluster's nodes for `xebec status`, with the problems that their conditions show.
 
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets::NOTHING};
@@ -61,8 +61,8 @@ fn facts(node: &Node) -> (&str, &str, &str) {
     )
 }
 
-/// Adds the problems that the Nodes' conditions show. It skips a node that has `reported` its problems itself, because that report is more
-/// recent than its conditions.
+/// Adds the problems that the Nodes' conditions show to `problems`. It skips each node for whose name `reported` returns true. Such a node
+/// has reported its problems itself, and that report is more recent than its conditions.
 pub(super) fn add_problems(
     nodes: &[Node],
     reported: impl Fn(&str) -> bool,

@@ -1,4 +1,4 @@
-//! The status as text for people, and as JSON for scripts. Pure.
+//! Formats the cluster status as text for people, and as JSON for scripts. It does no I/O.
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;

@@ -1,4 +1,4 @@
-//! The status of masters, snapshots and certificates, as table rows for the page and the report.
+//! Builds table rows with the status of masters, snapshots and certificates, for the web page and the report.
 
 use ::masters::CERTIFICATES_PATH;
 use anyhow::Result;

@@ -29,7 +29,7 @@ pub(super) async fn add(status: &mut Status, client: &Client) {
     status.workloads = sources.failing();
 }
 
-/// Returns the add-on objects whose pruning was held back.
+/// Returns the add-on objects that were removed from their manifest but have not been pruned.
 pub async fn held_back(client: &Client) -> Result<Vec<HeldBack>> {
     let of_addons = ListParams::default()
         .fields(&format!("type={}", addons::SECRET_TYPE))

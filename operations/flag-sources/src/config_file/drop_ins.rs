@@ -21,12 +21,14 @@ pub enum Configuration<'a> {
 type Key = (String, Vec<String>);
 
 impl Configuration<'_> {
-    /// Returns the flags of each key, or the error of the first key whose value has the wrong form.
+    /// Converts each key of the configuration to the command-line flags that it stands for. Fails with the error of the first key whose
+    /// value has the wrong form.
     pub fn flags(self, command: &Flags) -> Result<Vec<Key>> {
         self.flags_by_key(command)?.into_iter().collect()
     }
 
-    /// Returns, for each key, its flags or why its value has the wrong form.
+    /// Returns one result for each key of the merged configuration: the files that set the key and the flags that it translates to, or an
+    /// error if its value has the wrong form.
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
         let flags = self
             .entries(command)?
@@ -39,7 +41,7 @@ impl Configuration<'_> {
         Ok(flags.collect())
     }
 
-    /// Returns the files that set each key and its merged value, keyed by the key's name.
+    /// Merges the configuration files. Returns for each key the names of the files that its value comes from, and the merged value.
     pub fn entries(self, command: &Flags) -> Result<BTreeMap<String, (String, Value)>> {
         let mut entries = BTreeMap::new();
         for file in self.files()? {

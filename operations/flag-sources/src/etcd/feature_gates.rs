@@ -21,7 +21,7 @@ const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 /// The pseudo-gate that sets every gate that is not beta yet, unless that gate is set explicitly.
 const ALL_ALPHA: &str = "AllAlpha";
 
-/// A gate and whether it is on.
+/// An etcd feature gate, and whether it is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeatureGate {
     name: &'static str,

@@ -1,4 +1,5 @@
-//! etcd's configuration file: YAML with the flags' names, TLS files in sections of their own, times in nanoseconds.
+//! Parses etcd's YAML configuration file. Its keys are the names of the flags, except that the TLS settings are in sections of their own.
+//! Durations are in nanoseconds.
 
 use std::path::Path;
 

@@ -11,7 +11,7 @@ pub enum Argument {
     Bool,
 }
 
-/// How an unused etcd flag is handled when its value requests a change of behaviour.
+/// How an etcd flag that this store does not implement is handled, if it is set to a value that would change etcd's behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handling {
     /// The flag is ignored, because it changes nothing that matters.
@@ -29,9 +29,11 @@ pub struct Row {
     pub name: &'static str,
     pub takes: Argument,
     pub then: Handling,
-    /// The values that request no change: defaults, and values that describe what the store does anyway.
+    /// The flag's values that ask for nothing that the store does not already do: its defaults, and values that describe the store's fixed
+    /// behavior.
     pub usual: &'static [&'static str],
-    /// An optional test for further values that request no change.
+    /// An optional predicate that recognizes more values, besides those in `usual`, with which the flag asks only for what the store does
+    /// anyway.
     also_usual: Option<fn(&str) -> bool>,
     /// The reason why the flag is not used, and what to do instead.
     pub why: &'static str,
@@ -46,7 +48,7 @@ impl Row {
     }
 }
 
-/// The row of a flag by its name without dashes.
+/// Looks up a flag's row in the table of etcd's flags. `name` is given without the leading dashes.
 pub fn find(name: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.name == name)
 }

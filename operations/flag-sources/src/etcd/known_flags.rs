@@ -40,7 +40,7 @@ pub struct KnownFlags {
 }
 
 impl KnownFlags {
-    /// Collects the store's `own` flags and those of etcd.
+    /// Builds the set of known flags from `own`, the flags of `xebec store` itself, and the flags of etcd.
     pub fn of(own: Flags) -> Self {
         let mut flags = BTreeMap::new();
         for row in ROWS {

@@ -24,7 +24,7 @@ pub struct FlagNotices {
     pub warnings: Vec<String>,
 }
 
-/// Where a setting was made.
+/// The origin of a setting: a flag, an environment variable or a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Flag,
@@ -173,7 +173,8 @@ impl Line {
         self.settings.push(setting);
     }
 
-    /// Removes the settings that only etcd uses, and records a notice or fails for each as its row says.
+    /// Removes the settings for etcd flags that the store does not use. Depending on its row in the flag table, each such setting produces
+    /// a notice or an error.
     fn evaluate(&mut self) -> Result<()> {
         for Setting {
             name,
@@ -205,7 +206,8 @@ impl Line {
         Ok(())
     }
 
-    /// Returns the arguments for clap that follow the subcommand. As in etcd, an empty value leaves a flag without a default unset.
+    /// Returns the arguments for clap that follow the subcommand. As in etcd, a flag with an empty value is left out, unless the flag has a
+    /// default.
     pub fn arguments(&self, known: &KnownFlags) -> Vec<OsString> {
         let says_something = |setting: &&Setting| {
             let flag = known.find(&setting.name);
@@ -238,7 +240,8 @@ fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
     (!last.value.is_empty()).then_some(&last.value)
 }
 
-/// Parses and normalizes the value of a boolean flag that clap does not see.
+/// If `row` is a boolean flag, parses `value` and rewrites it as `true` or `false`. This is for flags that are not passed on to clap, which
+/// would otherwise validate them.
 fn normalize(row: &Row, value: &mut String, source: &Source) -> Result<()> {
     if row.takes == Argument::Bool {
         let read = crate::boolean(value);

@@ -33,7 +33,8 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
     text
 }
 
-/// Returns the rows of a component that the page lists. The last rows only warn, and one sentence stands for them all.
+/// Returns the rows of a component's flags that `docs/k3s.md` lists individually. The trailing rows, whose flags only cause a warning, are
+/// left out, because the page covers them all in one sentence.
 fn listed(rows: &[Row]) -> &[Row] {
     let is_listed = |(words, effect): &Row| *words != "*" && !matches!(effect, Effect::Needless(_));
     &rows[..rows.iter().rposition(is_listed).map_or(0, |last| last + 1)]

@@ -7,21 +7,22 @@ use Effect::{
 
 #[derive(Clone, Copy)]
 pub enum Effect {
-    /// Xebec has a flag of this name.
+    /// Xebec has a flag with the same name as the k3s flag.
     Same,
     /// The setting's value is passed to this Xebec flag.
     Renamed(&'static str),
-    /// The setting's value is passed to this Xebec flag, with this port if it is an IP address without one.
+    /// The k3s setting's value is passed to the Xebec flag that the first field names. If the value is an IP address without a port, the
+    /// port in the second field is added.
     Address(&'static str, u16),
     /// The setting is equivalent to this `flag=value`.
     Sets(&'static str),
-    /// The setting's value is a flag of a component, which is looked up in these rows or in [`ANY_COMPONENT`].
+    /// The setting's value is itself a flag for a Kubernetes component. That flag is looked up in these rows or in [`ANY_COMPONENT`].
     Component(&'static [Row]),
     /// The setting's value is a file that holds the value of the same flag without `-file`.
     TokenFile,
-    /// The setting's value is a list of feature gates, of which those that Xebec can switch take effect.
+    /// The setting's value is a list of feature gates. Only the gates that Xebec can turn on or off take effect.
     FeatureGates,
-    /// The setting's value is a list of API versions, which is accepted unless it switches one off.
+    /// The setting's value is a list of API versions to enable or disable. Xebec accepts it only if it disables none.
     RuntimeConfig,
     /// The setting is accepted, and has no effect for this reason.
     Needless(&'static str),
@@ -243,7 +244,8 @@ const ETCD: &[Row] = &[
     ("*", Needless(EMBEDDED)),
 ];
 
-/// The rows for the flags of any component, used when the component's own rows do not match.
+/// The translations of the flags that any Kubernetes component may have. They are used for a flag that matches none of the component's own
+/// rows.
 #[rustfmt::skip]
 pub const ANY_COMPONENT: &[Row] = &[
     ("feature-gates", FeatureGates),
@@ -266,7 +268,7 @@ pub const ANY_COMPONENT: &[Row] = &[
 
 pub const NO_SUCH_SETTING: &str = "Xebec has no such setting; remove it";
 
-/// Commands of k3s, and what to run instead.
+/// The k3s subcommands that Xebec does not have under the same name, each with the command to run instead.
 pub const COMMANDS: [(&str, &str); 3] = [
     (
         "kubectl",

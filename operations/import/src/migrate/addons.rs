@@ -36,7 +36,8 @@ const ADDONS: [(Addon, &str); 5] = [
     (Addon::KubeProxy, "kube-proxy"),
 ];
 
-/// Retires the add-ons in `names`, or all if it is empty.
+/// Runs `xebec migrate addons`, which hands the work of the old add-ons over to Xebec and deletes their workloads. It handles the add-ons
+/// in `names`, or all add-ons if `names` is empty.
 pub async fn run(args: Options, names: &[Addon], client: kube::Client) -> Result<()> {
     let api = Api(client);
     let (mut plans, mut blocked) = (Vec::new(), Vec::new());

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_keep_their_tables_and_rename_the_identity_token() {
+    fn registry_settings_are_migrated_unchanged_except_for_renaming_identitytoken() {
         let mirrors = json!({"docker.io": {"endpoint": ["https://mirror.example"]}});
         let old =
             json!({"mirrors": mirrors, "configs": {"r.example": {"auth": {"identitytoken": "t"}}}});

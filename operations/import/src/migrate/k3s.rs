@@ -1,4 +1,5 @@
-//! The plan for a machine of k3s: its variables, configuration files and command line, and the files that it reads by default.
+//! Builds the migration plan for a machine that runs k3s, from k3s' environment variables, configuration files and command line, and from
+//! the files that k3s reads by default.
 
 use std::path::{Path, PathBuf};
 
@@ -19,8 +20,8 @@ const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 const NODE_ID: &str = "/etc/rancher/node/id";
 const CREDENTIAL_PROVIDERS: &str = "/var/lib/rancher/credentialprovider";
-/// The manifests that k3s writes itself. Their objects are imported; if they were copied as add-ons, they would come back after being
-/// retired.
+/// The names of the manifests that k3s writes itself. They are not copied as add-ons, because their objects are imported, and a copied
+/// manifest would recreate those objects after the old add-on has been removed.
 const PACKAGED: [&str; 8] = [
     "ccm",
     "coredns",

@@ -1,4 +1,4 @@
-//! The plan for a machine of kubeadm: the kubelet's settings, and the flags in the static pods of the control plane.
+//! Plans the migration of a machine that kubeadm set up, from the kubelet's settings and the flags in the static pods of the control plane.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use super::unit::{Unit, flags};
 use super::{OwnFlags, containerd};
 use crate::KUBEADM_PKI;
 
-/// The directory to which the manual has the operator move the control plane's manifests in order to stop it.
+/// The directory into which the operator moves the manifests of kubeadm's control plane in order to stop it, as Xebec's manual instructs.
 const STOPPED: &str = "/etc/kubernetes";
 const MANIFESTS: [&str; 4] = [
     "kube-apiserver.yaml",

@@ -27,7 +27,7 @@ const OLD_DIRECTORIES: [&str; 4] = [
     "/var/lib/kubelet/",
 ];
 
-/// The part of a machine that one command replaces.
+/// The part of a machine's old installation that one migration command replaces: its control plane or its node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     ControlPlane,
@@ -70,7 +70,7 @@ impl Plan {
         }
     }
 
-    /// Describes the command that the new service runs.
+    /// Returns the role in which the new service runs after the migration.
     pub(super) fn role(&self) -> Role {
         (self.own.role)(self.service.role)
     }

@@ -1,11 +1,12 @@
-//! The Xebec flags into which the old installation's settings are translated, and the old settings that have no equivalent. Pure.
+//! The Xebec flags into which the old installation's settings are translated, and the old settings that have no equivalent. This module
+//! does no I/O.
 
 use std::fmt;
 
 use flag_sources::Flags;
 use flag_sources::k3s::{Environment, Role, Translation};
 
-/// One flag of Xebec.
+/// A command-line flag of Xebec with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     /// The flag's name, without dashes.

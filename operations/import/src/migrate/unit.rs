@@ -132,7 +132,7 @@ fn words(text: &str) -> Result<Vec<String>> {
     shlex::split(text).context("a quote is not closed")
 }
 
-/// The names and values of the flags in a command line. A switch has the value `true`.
+/// Returns the name and value of each flag in a command line. A flag without a value gets the value `true`.
 pub fn flags(command: &[String]) -> Vec<(String, String)> {
     let (mut words, mut flags) = (command.iter().peekable(), Vec::new());
     while let Some(word) = words.find(|word| word.starts_with('-')) {

@@ -8,7 +8,8 @@ use super::Options;
 
 const NAME_FIX: &str = "give another --node-name, or free the name";
 
-/// Returns `None` if there is nothing to ask the cluster.
+/// Returns the description with which this machine would ask to join the cluster, or `None` if there is nothing that the cluster needs to
+/// check.
 pub fn applicant(options: &Options) -> Option<Applicant> {
     let role = &options.role;
     let name = role.node_name.clone();
@@ -20,7 +21,8 @@ pub fn applicant(options: &Options) -> Option<Applicant> {
     }
 }
 
-/// Returns `None` if the cluster has not decided.
+/// Converts the cluster's verdict on this machine to preflight failures. The list is empty if the machine would be admitted. Returns `None`
+/// if the verdict is unknown.
 pub fn failures(service: Service, verdict: Verdict) -> Option<Vec<PreflightFailure>> {
     let refused = |machine: &str, why: String| {
         PreflightFailure::fatal(

@@ -100,8 +100,8 @@ fn subnet(options: &Options) -> Option<IpNet> {
     subnet.filter(|subnet| subnet.prefix_len() < subnet.max_prefix_len())
 }
 
-/// Represents the saved iptables table `filter` as one nftables-style rule. It is needed because `nft` shows neither legacy iptables rules,
-/// nor the target REJECT and port lists of either iptables variant.
+/// Represents the saved iptables table `filter` as one nftables-style rule. This is needed because `nft` does not show legacy iptables
+/// rules, and does not show the target REJECT or port lists for either iptables variant.
 fn iptables_rule(family: &str, saved: &str) -> Value {
     json!({"family": family, "table": "filter", "chain": "", "expr": saved.replace('\n', " ")})
 }

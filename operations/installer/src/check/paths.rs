@@ -1,4 +1,4 @@
-//! Checks that the start could use its data directory and write its files. Nothing is created.
+//! Checks that Xebec could use its data directory and write its files if it were started. The check creates nothing.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_writable_if_it_could_be_created() {
+    fn a_missing_path_counts_as_writable_if_it_could_be_created() {
         let kind = |outcome: io::Result<()>| outcome.err().map(|error| error.kind());
         let temporary = std::env::temp_dir();
         assert_eq!(kind(folder(&temporary.join("absent/absent"))), None);

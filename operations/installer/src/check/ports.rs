@@ -28,7 +28,7 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     found
 }
 
-/// Returns a failure for each listener whose port an earlier one takes.
+/// Returns a failure for each listener whose port is already taken by an earlier listener in `listeners`.
 fn shared(listeners: &[Listener]) -> impl Iterator<Item = PreflightFailure> {
     let numbered = listeners.iter().enumerate();
     numbered.filter_map(move |(at, &(flag, address, port))| {
@@ -43,7 +43,8 @@ fn shared(listeners: &[Listener]) -> impl Iterator<Item = PreflightFailure> {
     })
 }
 
-/// Whether a process has a socket on this local port. It is true if this user may not list the process's files.
+/// Returns whether the process `pid` has a TCP socket on this local port. Also returns true if the current user may not list the process's
+/// open files.
 fn holds(pid: u32, port: u16) -> bool {
     let files = match std::fs::read_dir(format!("/proc/{pid}/fd")) {
         Ok(files) => files.flatten(),

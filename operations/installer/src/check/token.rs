@@ -20,7 +20,8 @@ use crate::Role;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// If the cluster accepts the token, returns its verdict on the `applicant`.
+/// Checks that the cluster at `url` accepts the join token. If it does, returns the cluster's verdict on whether it would admit this
+/// machine, which `applicant` describes.
 pub async fn check(
     role: &Role,
     url: &str,
@@ -49,7 +50,8 @@ pub async fn check(
     }
 }
 
-/// Returns the failure of a machine that must join and was given no token, unless its service has one.
+/// Returns a preflight failure for a machine that must join a cluster but was given no token. Returns `None` if the environment of its
+/// installed service may contain a token, or if it may have joined already.
 pub fn check_missing(role: &Role) -> Option<PreflightFailure> {
     let may_have_one = match text_file::read(role.service.environment_file()) {
         Ok(variables) => variables.contains("_TOKEN") || variables.contains("K3S_CLUSTER_SECRET"),

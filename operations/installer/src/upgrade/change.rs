@@ -17,8 +17,8 @@ pub struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Returns the sort key for the order in which machines change. In an upgrade the leader is the last master, so that leadership moves
-    /// only once, and nodes follow. In a downgrade nodes come first.
+    /// Returns the sort key for the order in which machines are upgraded or downgraded. In an upgrade, the masters come first and the nodes
+    /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first.
     pub fn order(&self) -> (bool, bool) {
         let machine = self.remote.machine;
         (

@@ -30,7 +30,8 @@ async fn get(client: &Client, path: &str) -> Result<Value> {
     Ok(client.request(request).await?)
 }
 
-/// Returns the features in use that need version 0.4. A master that has already been downgraded reports none of them.
+/// Returns the names of the features that the cluster uses and that need Xebec 0.4. The list is empty if the responding master has already
+/// been downgraded.
 async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
     let own = member::list(client).await?.own;
     let Some(redundancy) = own.redundancy else {
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_with_distant_members_and_copies_cannot_be_downgraded_to_0_3() {
+    fn cluster_that_has_distant_members_or_is_a_restored_copy_cannot_be_downgraded_to_0_3() {
         assert!(unknown_to_0_3(80, false).is_empty());
         assert!(unknown_to_0_3(120, false)[0].contains("120 ms apart"));
         assert!(unknown_to_0_3(0, true)[0].contains("copy"));

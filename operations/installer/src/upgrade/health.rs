@@ -158,7 +158,7 @@ impl Cluster {
         try_join_all(asked).await.map(drop)
     }
 
-    /// Fails unless the machines that `which` selects serve, and their nodes are Ready.
+    /// Fails unless the machines that `which` selects by name are healthy: their masters must serve the API, and their nodes must be Ready.
     pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         self.masters_serve(&which).await?;
         for node in status::nodes(&self.client().await?).await? {
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_problem_of_a_member_that_must_serve_stops_an_upgrade() {
+    fn upgrade_stops_only_for_a_problem_of_a_member_that_is_not_being_restarted() {
         for (who, stops) in [
             ("master a", true),
             ("witness w", true),

@@ -144,7 +144,8 @@ impl Remote<'_> {
         })
     }
 
-    /// Copies `file` to the machine, or else selects the previous version, and checks that the binary runs.
+    /// Prepares the version to install on the remote machine: copies `file` to it, or selects the previously installed version if `file` is
+    /// `None`. Checks that the binary runs, and returns its build information.
     pub async fn stage(self, file: Option<&Path>) -> Result<Build> {
         let (kind, input) = match file {
             None => ("previous", Stdio::null()),
@@ -181,7 +182,9 @@ mod tests {
         }
     }
 
-    /// The service is a shell, so its subcommand runs the script `snapshot` beside the certificates.
+    /// Checks that the upgrade script saves its snapshot in the data directory, wherever the store's directory is. The fake service is a
+    /// shell, so the script's call of the service's `snapshot` subcommand runs a test script named `snapshot` in the directory of the
+    /// certificates.
     #[test]
     fn a_snapshot_is_saved_in_the_data_directory_wherever_the_store_is() {
         for store in ["data/server/store", "fast disk", "disk/store"] {
@@ -217,9 +220,9 @@ mod tests {
         }
     }
 
-    /// The service is a shell, so its conversion runs the script `convert-data` in the working directory.
+    /// The test uses `sh` in place of the service's binary, so the data conversion runs the script `convert-data` in the working directory.
     #[test]
-    fn rollback_converts_the_stopped_service_and_always_restarts_it() {
+    fn rollback_converts_the_data_while_the_service_is_stopped_and_restarts_it_even_on_failure() {
         for (status, installed) in [(0, "older"), (1, "newer")] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().canonicalize().unwrap();

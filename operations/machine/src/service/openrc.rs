@@ -1,4 +1,4 @@
-//! A service under OpenRC, whose supervise-daemon restarts it.
+//! Manages Xebec's service under OpenRC. OpenRC's `supervise-daemon` restarts the service when it exits.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -143,7 +143,8 @@ impl InitSystem for Systemd {
     }
 }
 
-/// A drop-in that makes the service wait for the disks of its data. systemd does not follow links there.
+/// Returns a systemd drop-in that makes the service wait until the file systems with its data are mounted. The paths are also listed with
+/// symbolic links resolved, because `RequiresMountsFor` does not follow links.
 fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
     let data_dir = std::path::absolute(data_dir)?;
     let parts = ["server/store", VOLUMES].map(|part| data_dir.join(part));

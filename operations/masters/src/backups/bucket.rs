@@ -23,7 +23,7 @@ use super::Saved;
 /// The size of one part of a transfer: what one request carries, and what a transfer holds in memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
-/// The value of `--etcd-s3-proxy` that overrides the environment.
+/// The value of `--etcd-s3-proxy` that means that no proxy is used, even if the environment names one.
 const NO_PROXY: &str = "none";
 const AMAZON: &str = "s3.amazonaws.com";
 
@@ -191,7 +191,7 @@ impl Bucket {
         Ok(Key::parse(format!("{}/{name}", self.folder))?)
     }
 
-    /// All objects of the folder, the oldest first.
+    /// Lists all objects in the bucket's backup folder, the oldest first.
     pub async fn list(&self) -> Result<Vec<Saved>> {
         let listed = self.client.list_with_delimiter(Some(&self.folder)).await;
         let listed = listed
@@ -316,8 +316,8 @@ async fn read_part(file: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Serves a fake Amazon S3 bucket with Object Lock. It first rejects an upload as stalled, and its listing has a key like
-    /// `prod//notes`.
+    /// Serves a fake Amazon S3 bucket with Object Lock. It rejects the first upload with `RequestTimeout`. Its listing includes the prefix
+    /// `prod//`, as a key like `prod//notes` would cause.
     async fn amazon(listener: tokio::net::TcpListener) {
         use tokio::io::AsyncWriteExt;
         let listing = "<ListBucketResult><Contents><Key>prod/a.snapshot</Key><Size>5</Size><LastModified>2030-01-01T00:00:00Z</LastModified>\
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn uploads_and_listings_follow_the_rules_of_amazon() {
+    async fn uploads_and_listings_are_accepted_by_a_fake_s3_server_that_enforces_amazons_rules() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let text = |text: &str| Some(text.to_owned());
         let bucket = Bucket::new(&BucketOptions {

@@ -1,6 +1,8 @@
-//! Continuous backup: the leader writes snapshots and the store's changes to an archive, from which any moment is restored (ADR 0123).
+//! Continuous backup: the leader writes snapshots and the store's changes to an archive, from which the state at any point in time can be
+//! restored (ADR 0123).
 //!
-//! `leader` finds its place in the archive, and then runs `changes` and `snapshots` side by side. `moment` reads them back.
+//! The module `leader` determines where to continue in the archive, and then runs `changes` and `snapshots` concurrently. The module
+//! `moment` reads the archive for a restore.
 
 mod archive;
 mod changes;
@@ -36,13 +38,13 @@ use times::Times;
 const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; if it is full, lower --continuous-backup-retention; it is retried";
 /// How long the store's changes are collected into one segment of the continuous backup.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
-/// How often the leader records that it is idle, and checks that the archive still has its snapshot. This is far below the five minutes of
-/// history that compaction leaves.
+/// How often the leader records in the archive that there were no changes, and checks that the archive still has its snapshot. This is far
+/// below the five minutes of history that compaction leaves.
 const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
 
 pub struct Options {
     pub archive: Archive,
-    /// The minimum period into the past to which a restore is possible.
+    /// How far into the past a restore must remain possible, at least.
     pub retention: Duration,
 }
 
@@ -52,7 +54,8 @@ pub(super) struct Backup {
     retention: Duration,
     store: Store,
     times: Times,
-    /// The position up to which this master has written the archive. `None` unless it is uploading, or was until it was stopped.
+    /// The position up to which this master has written the backup archive. It is `Some` only while this master is uploading, or after it
+    /// was stopped while uploading.
     end: Mutex<Option<(Timeline, Position)>>,
     pub progress: Arc<Progress>,
     check: Check,

@@ -28,7 +28,8 @@ impl Folder {
         format!("{}{}", self.prefix, taken.strftime(NAME))
     }
 
-    /// Parses the time from a snapshot's file name, if the name is one of this master's.
+    /// Returns the time at which a snapshot was taken, parsed from its file name. Returns `None` if `name` is not that of one of this
+    /// master's snapshots.
     pub fn taken(&self, name: &str) -> Option<Timestamp> {
         let time = DateTime::strptime(NAME, name.strip_prefix(&self.prefix)?).ok()?;
         TimeZone::UTC.to_timestamp(time).ok()
@@ -79,8 +80,8 @@ impl Folder {
         Ok(disk.bytes.available)
     }
 
-    /// Returns the snapshots that are beyond the retention. The snapshot of `latest` stays, and those that a wrong clock has dated later
-    /// are deleted first.
+    /// Returns the times of those snapshots in `all` that exceed the retention count and must be deleted. The snapshot taken at `latest` is
+    /// always kept. Snapshots that a wrong clock has dated after `latest` are the first to be deleted, followed by the oldest ones.
     pub fn surplus(&self, mut all: Vec<Timestamp>, latest: Timestamp) -> Vec<Timestamp> {
         all.retain(|taken| taken.as_second() != latest.as_second());
         all.sort_by_key(|taken| (*taken > latest, std::cmp::Reverse(*taken)));

@@ -1,4 +1,4 @@
-//! Status and restore of a snapshot file, whether Xebec or etcd has saved it.
+//! Reads the status of a snapshot file and restores it. The file may have been saved by Xebec or by etcd.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Copies a master's newest scheduled snapshot to the bucket, and prunes there. Local snapshots never wait for it.
+//! Uploads a master's newest scheduled snapshot to the bucket, and deletes old snapshots from the bucket. Saving local snapshots never
+//! waits for an upload.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::copy;
 pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Uploads each new scheduled snapshot to the bucket, and prunes there. `folder` has the retention of the bucket. The first round runs at
-/// once, so that wrong flags show before a snapshot is due.
+/// Uploads each new scheduled snapshot to the bucket, and prunes old snapshots there according to the retention settings in `folder`. The
+/// first upload round runs immediately, so that wrong flags are reported before a snapshot is due.
 pub async fn run(
     bucket: Bucket,
     folder: Folder,

@@ -1,4 +1,4 @@
-//! Prepares the objects of a master's old data for `kubectl apply`. Pure.
+//! Prepares the objects from a master's old data so that they can be created again with `kubectl apply`. It does no I/O.
 
 use std::collections::HashSet;
 
@@ -11,8 +11,8 @@ pub fn prepare_export(objects: &mut [Value]) {
     forget_uids(objects);
 }
 
-/// Returns an object's rank in the order of creation. Objects come after what contains them, and workloads after their claims, which
-/// controllers would otherwise replace with empty ones.
+/// Returns an object's rank in the order in which exported objects must be created. Namespaces and CRDs come before their objects. Claims
+/// come before workloads, whose controllers would otherwise create empty claims in their place.
 fn order_of_creation(object: &Value) -> usize {
     const FIRST: [&str; 7] = [
         "Namespace",
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn exported_objects_refer_to_no_uid_that_changes() {
+    fn export_removes_the_uids_of_exported_objects_and_all_references_to_them() {
         let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
         let mut objects = [
             json!({"kind": "StatefulSet", "metadata": {"uid": "set", "resourceVersion": "1"}}),

@@ -1,5 +1,5 @@
-//! Decides which writes of the API are still accepted while the store's disks are low: those that free space, keep nodes and controllers
-//! working, or belong to a master's start. Pure.
+//! Decides which API writes are still accepted while the store is low on disk space: those that free space, that keep nodes and controllers
+//! working, or that a master makes when it starts. It does no I/O.
 
 use api_server::{Compare, Op, Txn};
 
@@ -20,8 +20,8 @@ const WRITABLE: [&str; 10] = [
     "/xebec/",
 ];
 
-/// The prefixes of the keys that may be updated while disks are low: pods, the objects that scale them down, and the objects that follow or
-/// guard their deletion.
+/// The prefixes of the keys that may still be updated while disk space is low. They cover pods, the workloads through which pods are scaled
+/// down, and the objects that must be updated before or after a pod is deleted.
 const UPDATABLE: [&str; 15] = [
     "/registry/pods/",
     "/registry/deployments/",
@@ -40,8 +40,8 @@ const UPDATABLE: [&str; 15] = [
     "/registry/endpointslices/",
 ];
 
-/// Returns whether a transaction is accepted while disks are low. Its first operation decides, because the others only keep allocations and
-/// quotas in step with it.
+/// Returns whether a transaction is accepted even while disk space is low. Only its first operation is examined, because the other
+/// operations only update allocations and quotas to match it.
 pub fn is_essential(txn: &Txn) -> bool {
     let Some(Op::Put { key, value, .. }) = txn.then.first() else {
         return true;

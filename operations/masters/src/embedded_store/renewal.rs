@@ -1,4 +1,5 @@
-//! Recognizes the renewal of a Lease, and decides how long it may wait to share a sync with other writes (ADR 0150). Pure.
+//! Recognizes a write that only renews a Lease, and decides how long it may be delayed so that it shares a disk sync with other writes (ADR
+//! 0150). It does no I/O.
 
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use jiff::Timestamp;
 
 const LEASES: &[u8] = b"/registry/leases/";
 const LONGEST_DELAY: Duration = Duration::from_millis(500);
-/// The divisor of a Lease's duration that gives the maximum delay of its renewal.
+/// The write that renews a Lease may be delayed by at most the Lease's duration divided by this number.
 const DELAYS_PER_DURATION: u32 = 30;
-/// The divisor of the time since a Lease's last renewal that gives the maximum delay of the next one, so that a holder can keep its pace.
+/// A Lease renewal is delayed by at most the time since the previous renewal divided by this number, so that the holder can keep its
+/// renewal rate.
 const DELAYS_PER_INTERVAL: u32 = 4;
 
 /// Returns the key and the new value, if the transaction writes nothing but one Lease.
@@ -47,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lease_renewal_is_delayed_and_only_by_a_small_part_of_the_duration() {
+    fn only_lease_renewals_may_be_delayed_and_only_by_a_fraction_of_the_lease_duration() {
         let lease = |(holder, duration, second): (&str, Option<i64>, &str)| {
             let time = format!("2030-01-01T00:00:{second}Z");
             let spec = json!({"holderIdentity": holder, "leaseDurationSeconds": duration, "renewTime": time});

@@ -25,8 +25,8 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// Returns whether this notice replaces `cluster`. Cluster ids are never reused, so a replayed or older notice names only clusters that
-    /// have been replaced anyway.
+    /// Returns whether this notice declares that the cluster with the id `cluster` has been replaced. Cluster ids are never reused, so a
+    /// replayed or older notice names only clusters that have been replaced anyway.
     pub fn ends(&self, cluster: u64) -> bool {
         cluster != self.cluster && self.replaces.contains(&cluster)
     }

@@ -1,4 +1,5 @@
-//! Sends the notice of the last restore or reset to the addresses of the former members, until each of them has stopped or rejoined.
+//! Notifies the former members of the cluster of the last restore or reset. The notice is sent to each former member's address until that
+//! member has stopped or rejoined.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ use super::{Response, peer_port};
 use crate::member::peer_tls;
 use crate::reset::record::{self, Record};
 
-/// The interval between notices. It is short, because two former masters that restart together accept writes until they are notified.
+/// The interval between the fencing notices that are sent to former masters. It is short, because two former masters that restart together
+/// accept writes until they are notified.
 const PERIOD: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 

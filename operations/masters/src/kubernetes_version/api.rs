@@ -18,7 +18,7 @@ use crate::settings::{Current, Record, SettingsError, update};
 
 pub const PATH: &str = "/xebec/kubernetes-version";
 
-/// The request to raise or lower the version.
+/// A request to raise or lower the cluster's Kubernetes version.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Change {
@@ -50,7 +50,8 @@ pub struct Master {
     pub up: bool,
     /// Whether the master is restarting to apply a change of the version or feature gates.
     pub restarting: bool,
-    /// Whether the master runs with the cluster's version and feature gates and, in a downgrade, its earlier writes have been checked.
+    /// Whether the master runs with the cluster's Kubernetes version and feature gates. During a downgrade, the objects that it wrote under
+    /// the higher version must also have been checked.
     pub done: bool,
 }
 

@@ -14,7 +14,8 @@ use super::obstacles;
 use super::rollout::View;
 use crate::settings::{Current, KEY, Record, SettingsError, update};
 
-/// The interval at which leadership and heartbeats are polled during an unfinished change, and the retry delay after a failed store call.
+/// The interval at which leadership and heartbeats are polled while a change of the Kubernetes version is in progress. It is also the retry
+/// delay after a failed store call.
 const POLL: Duration = Duration::from_secs(1);
 /// How long a master waits for its turn to restart before its health check fails.
 const SLOW_TURN: Duration = Duration::from_secs(120);
@@ -32,7 +33,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Records the features of this master, and so creates the record of a new cluster. [`Self::restart_due`] repeats a failed write.
+    /// Writes this master's Kubernetes version and feature gates to the cluster's version record. In a new cluster, this creates the
+    /// record. If the write fails, [`Self::restart_due`] retries it.
     pub async fn announce(&self) {
         let runs = self.update(|record| {
             record.rollout.runs(&self.name, self.running);
@@ -45,8 +47,8 @@ impl Follower {
         }
     }
 
-    /// Waits until this master must restart to apply the cluster's version and feature gates. Call it once the master serves, which ends
-    /// its previous turn to restart.
+    /// Waits until this master must restart to apply the cluster's version and feature gates. Masters take turns to restart. Call this once
+    /// the master is serving, which ends the turn that it took for its previous restart.
     pub async fn restart_due(&self) {
         while let Err(error) = self.follow().await {
             tracing::debug!(%error, "failed to follow the cluster's version of Kubernetes; retrying");
@@ -97,7 +99,8 @@ impl Follower {
         }
     }
 
-    /// Ends this master's previous turn to restart, and takes the next turn if the master is outdated and need not wait for another.
+    /// Updates this master's entry in the rollout, in which masters restart one at a time. It records that this master is serving again. If
+    /// the master is outdated and does not have to wait for another master, it then marks this master as the one that restarts next.
     fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
         record.rollout.serves(&self.name, self.running);
         record

@@ -43,7 +43,7 @@ impl Found {
     }
 }
 
-/// Returns a line for each master and node that cannot be in a cluster of the version `to`.
+/// Returns one message for each master and each node whose version is not compatible with the Kubernetes version `to`.
 pub(super) async fn machines(
     store: &Store,
     versions: &Versions,
@@ -62,8 +62,9 @@ pub(super) async fn machines(
     Ok(found.lines())
 }
 
-/// Returns why a node that reports this version cannot be in a cluster of the version `to`. An agent takes the cluster's version. A kubelet
-/// may be older than the cluster, but not newer.
+/// Returns the reason why a node that reports the version `reported` cannot be in a cluster of the Kubernetes version `to`, or `None` if it
+/// can. A Xebec agent adopts the cluster's version, and so must be new enough to support it. A kubelet may be older than the cluster, but
+/// not newer.
 fn node_obstacle(reported: &str, to: KubernetesVersion) -> Option<String> {
     let needed = version::first_with(to);
     if let Some(has) = version::in_git_version(reported) {
@@ -73,7 +74,8 @@ fn node_obstacle(reported: &str, to: KubernetesVersion) -> Option<String> {
     (minor > to.minor()).then(|| format!("runs the kubelet {reported}, which is newer than {to}"))
 }
 
-/// Returns a line for each object that a cluster with the settings `lowered` would hide or could not fulfil, unlike at the version `from`.
+/// Returns a message for each stored object that stands in the way of lowering the cluster's Kubernetes version from `from` to that of the
+/// settings `lowered`. These are the objects that the lower version would hide, or whose spec it could not fulfil.
 pub(super) async fn objects(
     store: &Store,
     lowered: &ClusterSettings,
@@ -116,8 +118,8 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
     })
 }
 
-/// Returns whether a controller or a node creates this object, and would create it again. A pod that requests a certificate blocks the
-/// downgrade by itself.
+/// Returns whether a controller or a node creates this object, and would create it again. That includes every PodCertificateRequest: it is
+/// the pod that requests the certificate, and not the request, that blocks a downgrade.
 fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
     match &*kind.kind {
         "ClusterTrustBundle" => object.text(&["spec", "signerName"]) == API_SERVER_SIGNER,

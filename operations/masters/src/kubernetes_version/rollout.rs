@@ -1,5 +1,5 @@
 //! Tracks the masters' progress in a change of the cluster's Kubernetes version or feature gates, and decides which master restarts next.
-//! Pure.
+//! It does no I/O.
 
 #[cfg(test)]
 mod tests;
@@ -19,14 +19,16 @@ const IMPLIED: Features = Features::of(KubernetesVersion::IMPLIED);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rollout {
-    /// The features with which each master has last started, as text. A master that is missing has the implied ones.
+    /// The Kubernetes version and feature gates with which each master last started, as text, keyed by master. A master without an entry
+    /// runs `KubernetesVersion::IMPLIED` with its default gates.
     running: BTreeMap<String, String>,
-    /// The master that is restarting. It keeps its turn until it is ready or removed, so a change that breaks it breaks no second master.
+    /// The name of the master that is currently restarting. No other master restarts until this one is ready or removed, so a faulty change
+    /// breaks at most one master.
     pub(super) restarting: Option<String>,
     pub(super) lowering: Option<Lowering>,
     /// The objects that caused the last downgrade of the Kubernetes version to be undone.
     pub(super) undone_by: Vec<String>,
-    /// The masters that have last started with admission manifests.
+    /// The names of the masters that had static admission manifests at their last start.
     with_manifests: BTreeSet<String>,
 }
 
@@ -35,14 +37,15 @@ pub struct Rollout {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Lowering {
     pub from: KubernetesVersion,
-    /// The masters that already had the lower version when the last search for blocking objects began.
+    /// The names of the masters that already ran the lower Kubernetes version when the last search for objects that block the downgrade
+    /// began.
     pub checked: Vec<String>,
 }
 
 /// One master's view of which masters are members and which of them are alive.
 pub(super) struct View {
     pub members: Vec<String>,
-    /// The members that have a heartbeat.
+    /// The names of the members that have a current heartbeat.
     pub living: Vec<String>,
 }
 
@@ -64,7 +67,7 @@ impl Rollout {
         }
     }
 
-    /// Records that `master` serves with `features`, which ends its turn to restart.
+    /// Records that `master` is now serving with `features`. If it was the master that was restarting, the next one may restart.
     pub(super) fn serves(&mut self, master: &str, features: Features) {
         self.runs(master, features);
         self.restarting.take_if(|holder| holder == master);
@@ -106,7 +109,7 @@ impl Rollout {
 }
 
 impl Record {
-    /// Returns whether a master of Xebec 0.4 would serve this cluster correctly.
+    /// Returns whether a master that runs Xebec 0.4 would serve this cluster correctly.
     pub(crate) fn suits_older_masters(&self) -> bool {
         self.settings.features() == IMPLIED && self.rollout.lowering.is_none()
     }
@@ -116,7 +119,8 @@ impl Record {
         self.rollout.features_of(master) == self.settings.features().to_string()
     }
 
-    /// Returns the master whose restart `master` must wait for. The leader comes last, so that leadership moves only once.
+    /// Returns the name of another master that must restart before `master` may, if there is one. The leader restarts last, so that
+    /// leadership moves only once.
     pub(super) fn awaited_by(&self, master: &str, leads: bool, view: &View) -> Option<String> {
         let holder = self.rollout.restarting.iter();
         let holder = holder.filter(|holder| view.members.contains(holder));
@@ -149,8 +153,9 @@ impl Record {
         Ok(())
     }
 
-    /// Returns the masters that have the lower version, if a downgrade needs another search for objects that block it. A master could write
-    /// such objects until it restarted, so only a search that begins after the last restart is conclusive.
+    /// Returns the masters that already run the lower Kubernetes version, if it is time to search again for objects that block a downgrade.
+    /// Returns `None` if no search is due. A master can write such objects until it restarts, so only a search that begins after the last
+    /// restart is conclusive.
     pub(super) fn due_check(&self, view: &View) -> Option<Vec<String>> {
         let lowering = self.rollout.lowering.as_ref()?;
         let current = view.members.iter().filter(|one| self.is_current(one));
@@ -160,8 +165,8 @@ impl Record {
         (is_quiet && is_new).then_some(current)
     }
 
-    /// Applies the result of a search for blocking objects that began when the masters in `checked` had the lower version. Any `obstacles`
-    /// undo the downgrade.
+    /// Applies the result of a search for objects that block a downgrade of the Kubernetes version. `checked` lists the masters that
+    /// already ran the lower version when the search began. If the search found any `obstacles`, the downgrade is rolled back.
     pub(super) fn conclude_check(
         &mut self,
         checked: &[String],

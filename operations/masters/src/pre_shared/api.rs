@@ -29,10 +29,10 @@ const MAX_SESSIONS: usize = 4096;
 const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of proofs that are queued for verification.
 const MAX_QUEUED: usize = 256;
-/// How long the verification of proofs pauses after a wrong proof.
+/// How long verification pauses after a client has sent a wrong proof that it knows the pre-shared token.
 const DELAY_AFTER_FAILURE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The lifetime of an issued join token. It allows for a person having to start the master after `xebec cluster rejoin`.
+/// The lifetime of an issued join token. It leaves enough time for a person to start the master after running `xebec cluster rejoin`.
 const TTL: SignedDuration = SignedDuration::from_hours(1);
 
 struct Session {
@@ -45,12 +45,12 @@ struct Session {
 struct Attempt {
     session: Session,
     proof: String,
-    /// The question of a check, which gets no join token.
+    /// The question that `xebec check` asks, if this attempt is such a check. A check is answered without issuing a join token.
     question: Option<String>,
     response: oneshot::Sender<Result<Value, Status>>,
 }
 
-/// The handler of [`PATH`].
+/// The handler of the requests to [`PATH`], with which a machine exchanges a pre-shared token for a join token.
 pub struct Api {
     store: Store,
     /// The path of `DATA_DIR/server`.
@@ -61,7 +61,7 @@ pub struct Api {
     attempts: mpsc::Sender<Attempt>,
 }
 
-/// Verifies proofs one at a time, and creates the join tokens.
+/// Verifies, one at a time, the proofs that joining machines know a pre-shared token, and creates join tokens for those machines.
 pub struct Issuer(Mutex<mpsc::Receiver<Attempt>>);
 
 #[async_trait]
@@ -104,7 +104,7 @@ impl Extension for Api {
 }
 
 impl Api {
-    /// Creates the handler and its [`Issuer`]. No exchange finishes until the issuer runs.
+    /// Creates the handler of pre-shared token exchanges, and its [`Issuer`]. The caller must run the issuer, or no exchange will finish.
     pub fn new(store: Store, server: PathBuf) -> (Self, Issuer) {
         let (attempts, queue) = mpsc::channel(MAX_QUEUED);
         let api = Self {
@@ -159,7 +159,8 @@ impl Api {
         }))
     }
 
-    /// Answers the question of `xebec check`, and changes nothing.
+    /// Handles a request from `xebec check`, without changing anything. It verifies `proof`, reviews the machine that `question` describes,
+    /// and returns the verdict on whether that machine could join.
     async fn check(&self, id: SessionId, proof: String, question: String) -> Result<Value, Status> {
         let session = self.take(id).await?;
         let (role, key) = (session.role, session.key.clone());
@@ -173,7 +174,7 @@ impl Api {
         Ok(json!(key.answer(&verdict).map_err(unavailable)?))
     }
 
-    /// Removes an unfinished exchange, so that it allows only one guess.
+    /// Removes and returns the unfinished exchange `id`, so that each exchange allows only one guess of the pre-shared token.
     async fn take(&self, id: SessionId) -> Result<Session, Status> {
         let session = {
             let mut sessions = self.sessions.lock().await;
@@ -184,7 +185,8 @@ impl Api {
         session.ok_or_else(|| unavailable("the exchange has expired, or began at another master"))
     }
 
-    /// Has the [`Issuer`] verify a proof. Without a `question`, the response holds a join token.
+    /// Passes a joining machine's `proof` of the pre-shared token to the [`Issuer`] for verification, and returns the response. If there is
+    /// no `question` about whether the cluster would admit the machine, the response holds a join token.
     async fn verify(
         &self,
         session: Session,

@@ -63,7 +63,8 @@ pub async fn check(
     key.open_answer(&grant).ok_or(ExchangeError::Unproven)
 }
 
-/// Runs the exchange with each of the cluster's tokens that admits the role, until one is right.
+/// Proves to the master at `url` that this machine knows the pre-shared `token`. It tries each token scope that admits `role` until the
+/// token matches, and returns the session key and the master's grant.
 async fn prove(
     url: &str,
     role: Role,

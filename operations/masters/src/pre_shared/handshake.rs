@@ -14,7 +14,7 @@ use crate::preflight::Verdict;
 
 pub type SessionId = [u8; 16];
 
-/// Which of a cluster's two pre-shared tokens is meant.
+/// Identifies one of a cluster's two pre-shared tokens: the server token or the agent token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
@@ -25,7 +25,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The tokens with which a machine may join in this role.
+    /// Returns the scopes of the pre-shared tokens with which a machine may join in `role`.
     pub fn admitting(role: Role) -> &'static [Self] {
         match role {
             Role::Agent => &[Self::Agent, Self::Server],
@@ -45,8 +45,8 @@ pub enum Request {
     },
     /// Finishes an exchange with the machine's proof. The response is a [`Grant`].
     Finish { session: SessionId, proof: String },
-    /// Finishes an exchange without a join token, and asks whether the cluster would admit the machine. `question` is the JSON of an
-    /// optional `Applicant`. The response is a [`Grant`] that holds a [`Verdict`].
+    /// Finishes an exchange without requesting a join token, and instead asks whether the cluster would admit the machine. `question` is
+    /// the JSON of an optional `Applicant`. The response is a [`Grant`] that holds a [`Verdict`].
     Check {
         session: SessionId,
         proof: String,
@@ -90,8 +90,9 @@ impl SessionKey {
         ))
     }
 
-    /// Returns the machine's proof. That of a check covers its `question`, so that a relay can neither change the question nor use the
-    /// proof to have a join token created.
+    /// Returns the joining machine's proof that it has the session key. `question` is set if the machine only asks whether it would be
+    /// admitted. The proof then covers the question, so that a relay can neither change the question nor use the proof to have a join token
+    /// created.
     pub fn proof(&self, question: Option<&str>) -> String {
         match question {
             Some(question) => self.derive(&format!("check {question}")),

@@ -1,4 +1,5 @@
-//! The pre-shared tokens in the store. They have a key of their own, because versions before 0.4 reject unknown files in the bundle.
+//! Keeps the pre-shared tokens in the store. They are stored under a key of their own and not in the masters' bundle of keys, because
+//! versions before 0.4 reject unknown files in that bundle.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,9 +53,10 @@ impl Record {
     }
 }
 
-/// Stores the tokens of this master's flags at the first start of a new or imported cluster, and warns about those that have no effect.
+/// Stores the pre-shared tokens that this master's flags specify, but only at the first start of a new or imported cluster. Logs a warning
+/// for each of these flags that has no effect.
 ///
-/// A later start adopts nothing: the flag may be one that an older version ignored, or a token that was revoked.
+/// A later start stores no token, because the flag may be one that an older version ignored, or may hold a token that has been revoked.
 pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Result<()> {
     // The first start stores the cluster's keys after this, so an interrupted one counts as the first again.
     let tokens = options.pre_shared_tokens()?;
@@ -81,8 +83,8 @@ pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Res
     Ok(())
 }
 
-/// Returns the server token that decrypts the cluster's keys in this store: either `given` itself, or the token that a pre-shared `given`
-/// decrypts.
+/// Returns the server token that decrypts the cluster's keys in this member's store. If `given` is a generated token, that is `given`
+/// itself. If it is a pre-shared token, it is used to decrypt the server token that the store holds.
 pub fn server_token_of(member: &StoppedMember, given: &Token) -> Result<JoinToken> {
     let token = match given {
         Token::Generated(token) => return Ok(token.clone()),

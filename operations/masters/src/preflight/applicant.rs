@@ -39,21 +39,23 @@ pub enum Applicant {
 pub enum Verdict {
     Admitted,
     Refused(String),
-    /// A Node without a key has the name. It may be that of a kubelet that has just stopped on the same machine, and its name is free once
-    /// it is no longer Ready.
+    /// The name belongs to an existing Node that has no node key. That Node may be of a kubelet that has just stopped on the same machine.
+    /// The name becomes free once the Node is no longer Ready.
     NameInUse(String),
-    /// The cluster is unavailable, or its master is older than 0.5.
+    /// No verdict could be obtained, because the cluster is unavailable or its master is older than version 0.5.
     Unknown,
 }
 
 impl Applicant {
-    /// Returns `None` if this user cannot read the node's key, without which nobody can tell whether a Node is this machine's.
+    /// Describes this machine as an agent that wants to join under `name`. Returns `None` if the current user cannot read the node's key,
+    /// which is needed to tell whether an existing Node belongs to this machine.
     pub fn agent(data_dir: &Path, name: String) -> Option<Self> {
         let node_key = expected_node_key(data_dir)?;
         Some(Self::Agent { name, node_key })
     }
 
-    /// Returns `None` if a start would not join, or if this user cannot read the node's key.
+    /// Describes this machine as a master that asks to join a cluster. Returns `None` if a start with these options would not join a
+    /// cluster, or if this user cannot read the node's key.
     pub fn master(options: &Options, name: &str, peer: SocketAddr) -> Option<Self> {
         let node_key = if options.disable_agent {
             None
@@ -72,7 +74,7 @@ impl Applicant {
         })
     }
 
-    /// The role that a token must allow for this question.
+    /// Returns the role that the applicant's token must allow: agent, server or witness.
     pub(crate) fn role(&self) -> Role {
         match self {
             Self::Agent { .. } => Role::Agent,
@@ -81,7 +83,7 @@ impl Applicant {
         }
     }
 
-    /// Asks the cluster through a `client` that has a join token.
+    /// Asks the cluster whether this machine may join it. `client` must authenticate with a join token.
     pub async fn ask(&self, client: &kube::Client) -> Verdict {
         match self {
             Self::Agent { name, node_key } => {
@@ -99,7 +101,8 @@ impl Applicant {
         }
     }
 
-    /// Decides on a master, for a machine that has proven a pre-shared token. `server` is the path of `DATA_DIR/server`.
+    /// Returns whether the cluster would admit this applicant. It runs on a master, after the applicant has proven that it knows a
+    /// pre-shared token. `server` is the path of `DATA_DIR/server`.
     pub(crate) async fn review(&self, store: &Store, server: &Path) -> Verdict {
         let outcome = match self {
             Self::Agent { name, node_key } => {
@@ -129,7 +132,8 @@ fn expected_node_key(data_dir: &Path) -> Option<String> {
     NodeKey::expected_public(&data_dir.join("agent")).ok()
 }
 
-/// Decides for an agent with the public `key`, whose `name` is that of `node`.
+/// Decides whether an agent with the public key `key` may join under the name `name`. `node` is the existing Node with that name, if there
+/// is one.
 fn node_verdict(node: Option<&Node>, name: &str, key: &str) -> Verdict {
     let why = || NameTaken(name.to_owned()).to_string();
     match node.filter(|node| node_name::is_taken(node, key)) {
@@ -171,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dry_run_is_never_read_as_a_join_request() {
+    fn a_dry_run_request_does_not_deserialize_as_a_real_join_request() {
         fn check<T: Serialize + DeserializeOwned>(dry_run: T) {
             let real = serde_json::to_vec(&dry_run).unwrap();
             let nested = serde_json::to_vec(&DryRun { dry_run }).unwrap();
@@ -191,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_key_of_another_machine_refuses_an_agent() {
+    fn preflight_refuses_an_agent_only_if_its_node_name_has_the_key_of_another_machine() {
         let why = || NameTaken("a".to_owned()).to_string();
         for (owner, ready, expected) in [
             (Some("own"), "True", Verdict::Admitted),

@@ -65,7 +65,7 @@ fn finished_repair_is_reported_as_long_as_its_old_data_is_kept() {
 }
 
 #[test]
-fn diverged_data_is_a_problem_until_it_is_deleted() {
+fn diverged_data_kept_by_a_repair_is_reported_as_a_problem_until_it_is_deleted() {
     let found = assess(3, |member| {
         let mut repair = Repair::default();
         (repair.finished_unix_seconds, repair.diverged) = (Some(1), true);
@@ -79,7 +79,7 @@ fn diverged_data_is_a_problem_until_it_is_deleted() {
 }
 
 #[test]
-fn healthy_voters_without_a_leader_do_not_count_as_redundant() {
+fn redundancy_summary_reports_a_missing_leader_even_if_all_voters_are_healthy() {
     let view = Redundancy {
         lacks_leader: true,
         ..assess(3, |_| {})

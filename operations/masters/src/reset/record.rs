@@ -1,4 +1,4 @@
-//! The record of a restore or reset: the new revision, and which masters are left out of the new cluster. Pure.
+//! The record of a restore or reset: the new revision, and which masters are left out of the new cluster. It does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -6,17 +6,19 @@ use jiff::Timestamp;
 use raft_store::Member;
 use serde::{Deserialize, Serialize};
 
-/// The record's key in the store.
+/// The key under which the record of a cluster reset is stored.
 pub const KEY: &[u8] = b"/xebec/reset";
 /// The earliest plausible time, 2026-01-01, in microseconds since the Unix epoch. A clock that shows an earlier time was never set.
 const EARLIEST_CLOCK: i64 = 1_767_225_600_000_000;
-/// The minimum revision increase when the clock cannot be used. etcd's documentation suggests this value for a week-old snapshot.
+/// The minimum amount by which a restore or reset raises the revision if the new revision cannot be derived from the clock. etcd's
+/// documentation suggests this value for a week-old snapshot.
 const LEAST_STEP: i64 = 1_000_000_000;
 
-/// Returns the first revision of the new cluster, given the highest `known` revision.
+/// Returns the first revision of a restored or reset cluster, given the highest revision `known` from the old one.
 ///
-/// It is unknown which revisions clients saw after a snapshot, and how often the snapshot was restored before. But no store writes a
-/// million revisions in a second, so the time in microseconds exceeds them all. It stays below 2^53, which a float holds exactly.
+/// The revision must exceed all that clients have seen. It is unknown which revisions they saw after the snapshot was taken, or how often
+/// the snapshot was restored before. But no store writes a million revisions in a second, so the current Unix time in microseconds exceeds
+/// them all. That value stays below 2^53, so a float holds it exactly.
 pub fn next_revision(known: i64, now: Timestamp) -> i64 {
     let now = now.as_microsecond();
     if now > known.max(EARLIEST_CLOCK) {
@@ -38,7 +40,7 @@ pub struct Record {
     pub unaware: BTreeSet<String>,
 }
 
-/// A cluster whose data a restore or reset uses or replaces.
+/// A former cluster: one whose data a restore or reset either starts from or replaces.
 pub struct Former {
     pub cluster: u64,
     pub members: Vec<Member>,
@@ -54,8 +56,8 @@ impl Former {
             .collect()
     }
 
-    /// Returns whether this cluster had a member with the name or a peer URL of `own`. If not, this master runs a copy, as in a test of a
-    /// backup, and replaces no cluster.
+    /// Returns whether the former cluster had a member with the name or a peer URL of `own`. If it did not, this master only runs a copy of
+    /// that cluster, for example to test a backup, and does not replace it.
     pub fn had(&self, own: &Member) -> bool {
         let at_own_url = |member: &Member| {
             member

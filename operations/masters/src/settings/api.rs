@@ -109,7 +109,7 @@ impl Api {
         members.flat_map(|member| member.peer_urls).collect()
     }
 
-    /// Rejects settings that would claim an address which a member of the store uses itself.
+    /// Rejects settings whose load balancer pool or API virtual IP includes the address of a store member.
     fn check_addresses(&self, settings: &ClusterSettings) -> Result<()> {
         for member in self
             .peer_urls()

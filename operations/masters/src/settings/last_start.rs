@@ -18,7 +18,7 @@ pub enum LastStart {
     Unknown,
     /// This master has joined, and has not run since.
     Joined,
-    /// The cluster was restored on a machine that has not run in it.
+    /// The cluster was restored from a backup onto this machine, which has never run as a member of that cluster.
     Restored,
     Ran {
         flags: Values,

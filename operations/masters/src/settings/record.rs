@@ -1,4 +1,4 @@
-//! The cluster's settings as the store holds them, and what may change them (ADR 0072). Pure.
+//! The cluster's settings as the store holds them, and the rules for changing them (ADR 0072). This module does no I/O.
 
 mod stored;
 #[cfg(test)]
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::LastStart;
 use crate::kubernetes_version::Rollout;
 
-/// The settings with addresses that only one cluster can hold.
+/// The names of the settings that hold IP addresses which only one cluster can use at a time.
 const ADDRESSES: [&str; 2] = ["api-vip", "load-balancer-pool"];
 const DISABLE: &str = "disable";
 const LOCAL_STORAGE: &str = "local-storage";
 
-/// The cluster's settings as the store holds them. A master of version 0.3 knows only the first two fields, and drops the others when its
-/// flags change.
+/// The cluster's settings as the store holds them. A master of version 0.3 knows only the fields `settings` and `flags`, and drops the
+/// other fields when it rewrites the record after a change of its flags.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", remote = "Self")]
 pub struct Record {
@@ -35,19 +35,19 @@ pub struct Record {
     /// Who last changed each setting and when, keyed by setting.
     #[serde(default)]
     origins: Values,
-    /// The original cluster, while this cluster is a copy of it.
+    /// The cluster from which this cluster was copied. It is `None` unless this cluster is currently a copy.
     #[serde(default)]
     pub original: Option<Original>,
     #[serde(default, skip_serializing_if = "Rollout::is_empty")]
     pub(crate) rollout: Rollout,
 }
 
-/// What a copy knows of the cluster whose snapshot it was restored from.
+/// The data that a restored copy of a cluster keeps about the original cluster, from whose snapshot it was restored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Original {
     pub peer_urls: Vec<String>,
-    /// The original's address settings, which the copy does not use.
+    /// The address settings of the original cluster, which this copy of the cluster does not use.
     pub addresses: Values,
     /// Whether the original's addresses have been removed from the copy's objects.
     pub is_detached: bool,
@@ -93,7 +93,7 @@ pub struct Setting {
     pub name: String,
     pub value: String,
     pub origin: String,
-    /// The values of this setting's flag that are not in effect, keyed by master.
+    /// The values that masters were given in this setting's flag but that are not in effect, keyed by master.
     pub ignored_flags: Values,
 }
 
@@ -203,8 +203,8 @@ impl Record {
         self.note_changes(&before, origin, now);
     }
 
-    /// Replaces a snapshot's settings with those that the restoring master last knew. The version of Kubernetes stays, because it belongs
-    /// to the snapshot's objects.
+    /// Replaces the settings from a restored snapshot with `settings`, those that the restoring master last knew. The snapshot's Kubernetes
+    /// version is kept, because its objects were written for that version.
     pub fn keep(&mut self, settings: ClusterSettings, now: Timestamp) {
         let before = self.values();
         self.settings = ClusterSettings {
@@ -214,7 +214,8 @@ impl Record {
         self.note_changes(&before, "kept through a restore", now);
     }
 
-    /// Marks this cluster as a copy of the cluster whose members are at `peer_urls`, and stops using that cluster's addresses.
+    /// Marks this cluster as a copy of the cluster whose members are at `peer_urls`. Also removes the API's virtual IP and the load
+    /// balancer pool from the settings, because those addresses belong to the original cluster.
     pub fn become_copy(&mut self, mut peer_urls: Vec<String>, now: Timestamp) {
         let before = self.values();
         let mut addresses = Values::from(self.settings.clone());
@@ -233,7 +234,8 @@ impl Record {
         self.note_changes(&before, "restore as a copy", now);
     }
 
-    /// Promotes a copy to take the place of the original cluster. It takes over the original's addresses, unless it was given others.
+    /// Promotes this cluster, a copy, to take the place of the original cluster. It takes over each of the original's address settings for
+    /// which it has no value of its own.
     pub fn promote(&mut self, user: &str, now: Timestamp) -> Result<(), ChangeError> {
         let Some(Original { mut addresses, .. }) = self.original.take() else {
             return Ok(());

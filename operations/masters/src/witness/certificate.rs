@@ -50,7 +50,8 @@ impl Certificate {
         })
     }
 
-    /// Saves the certificate that `issued` returns if it matches the pending request. Returns the certificate request that is pending now.
+    /// Advances the renewal of the witness's certificate. If `issued` returns a certificate that matches the pending certificate request,
+    /// it is saved. Returns the certificate request that is pending afterwards, if any.
     pub fn renew(&mut self, issued: impl FnOnce() -> Option<String>) -> Option<String> {
         match self.advance(issued) {
             Err(error) => self.check.fail(format_args!("{error:#}")),

@@ -1,5 +1,5 @@
-//! The witness's health checks, and the key under a lease through which it reports them to the masters. The lease is renewed only while the
-//! witness keeps up with the leader.
+//! Runs the witness's health checks, and reports them to the masters through a store key that is attached to a lease. The lease is renewed
+//! only while the witness keeps up with the leader.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How a witness joins, and opens its member of the store. A join that was interrupted is repeated whole.
+//! Joins a witness to the cluster, and opens its member of the store. A join that was interrupted is repeated from the beginning.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -125,8 +125,8 @@ impl Joined {
         serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", path.display()))
     }
 
-    /// Rejects flags that differ from those that the witness joined with. Its address is in its certificate, which it can renew only while
-    /// the masters reach it.
+    /// Fails if the name, address or peer port in `options` differs from the one that the witness joined with. The address cannot change
+    /// because it is in the witness's certificate, which can be renewed only while the masters can reach the witness.
     fn check_flags(&self, options: &Options) -> Result<()> {
         let Self { name, address, .. } = self;
         for (flag, is_same) in [

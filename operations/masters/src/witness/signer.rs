@@ -1,4 +1,4 @@
-//! Signs the witness's certificate requests on a master. Every master does so, and the witness accepts any of the responses.
+//! Signs the witness's certificate requests. Every master runs this signer, and the witness accepts the certificate from any of them.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! The folder for `KUBEBUILDER_ASSETS`: links to this program under the names that envtest runs.
+//! Creates the folder for `KUBEBUILDER_ASSETS`. It holds symlinks to the Xebec binary, named after the programs that envtest runs.
 
 use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -13,7 +13,8 @@ pub const ETCD: &str = "etcd";
 pub const API_SERVER: &str = "kube-apiserver";
 /// The name of a marker file in the assets folder. If it exists, the folder's API server runs garbage collection.
 const GARBAGE_COLLECTION: &str = "garbage-collection";
-/// The name of a file in the assets folder that holds the version of Kubernetes. Without it, the API server has the newest.
+/// The name of the file in the assets folder that holds the Kubernetes version. If the file is missing, the API server uses the newest
+/// version.
 const VERSION: &str = "kubernetes-version";
 /// The controllers that run when garbage collection is enabled. The last three remove finalizers that admission adds, which would otherwise
 /// block the deletion of namespaces and owned objects.
@@ -43,7 +44,8 @@ pub fn create(folder: Option<&Path>, variant: Variant) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The controllers that the API server at this path runs by default.
+/// Returns the list of controllers that the API server binary at `program` runs by default. The list is empty unless the marker file for
+/// garbage collection is next to the binary.
 pub fn controllers(program: &Path) -> &'static str {
     if program.with_file_name(GARBAGE_COLLECTION).exists() {
         COLLECTORS
@@ -52,14 +54,15 @@ pub fn controllers(program: &Path) -> &'static str {
     }
 }
 
-/// The version of Kubernetes that the API server at this path has by default, as text.
+/// Returns the default Kubernetes version of the envtest API server binary at `program`, as text.
 pub fn version(program: &Path) -> String {
     let chosen = fs::read_to_string(program.with_file_name(VERSION));
     chosen.unwrap_or_else(|_| KubernetesVersion::NEWEST.into())
 }
 
-/// Returns the default assets folder. Each program and variant has its own folder, so that suites can run side by side.
-/// Each version has its own too, because `go test` reuses cached results while the variable keeps its value.
+/// Returns the default folder for the envtest assets. Each program and variant has its own folder, so that test suites can run side by
+/// side. Each Xebec version has its own too, because `go test` reuses cached results as long as the environment variable that names the
+/// folder keeps its value.
 fn default_folder(program: &Path, variant: Variant) -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)

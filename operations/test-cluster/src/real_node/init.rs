@@ -1,4 +1,4 @@
-//! PID 1 of the node's namespaces.
+//! The init process (PID 1) in the namespaces of a test cluster's node.
 
 use std::ffi::OsString;
 use std::io::{self, Write};

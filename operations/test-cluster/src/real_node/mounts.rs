@@ -1,4 +1,5 @@
-//! The node's view of the file system: the machine's, with private copies of all that an agent writes outside its data directory.
+//! Sets up the node's view of the file system. It is the machine's file system, but with private copies of all directories that an agent
+//! writes outside its data directory.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,7 +13,8 @@ use super::network;
 
 /// The entries of `/var/lib` that belong to a node that the machine itself may run.
 const NODE_STATE: [&str; 4] = ["cni", "containerd", "kubelet", "xebec"];
-/// The configuration directories of a node that the machine itself may run.
+/// The directories that hold a node's configuration. They are hidden from the test node, because the host machine may run a node of its
+/// own.
 const NODE_CONFIGURATION: [&str; 2] = ["/etc/cni", "/etc/xebec"];
 const MACHINE_LIB: &str = "/run/machine-lib";
 

@@ -14,7 +14,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 pub const SLIRP: &str = "slirp4netns";
-/// The node's subnet, from the range that RFC 2544 reserves for tests. slirp4netns determines the last byte of the three addresses in it.
+/// The node's subnet, from the range that RFC 2544 reserves for tests. The last byte of the node, gateway and resolver addresses in it is
+/// fixed by slirp4netns.
 const RANGE: &str = "198.19.254.0/24";
 /// The address of the node, which inside its network namespace is also the address of the API.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 100);
@@ -85,7 +86,8 @@ async fn add_unconnected_device() -> Result<()> {
         .await?)
 }
 
-/// The name server of the node whose namespace this process is in. Offline, it is an address where queries fail at once.
+/// Returns the name server for the test node in whose network namespace this process runs. If the node has no outside network, it is an
+/// address at which queries fail at once.
 pub(super) fn resolver() -> Ipv4Addr {
     if if_nametoindex(PEER).is_ok() {
         ADDRESS

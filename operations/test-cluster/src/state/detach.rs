@@ -1,4 +1,5 @@
-//! Removes from a state's objects what ties them to the machines and servers of the cluster that they come from. Pure.
+//! Removes everything from the objects of a saved cluster state that ties them to the machines and servers of their original cluster. It
+//! does no I/O.
 
 use api_client::storage::{BIND_COMPLETED, PROVISIONED_BY};
 use api_machinery::ObjectExt;
@@ -73,7 +74,8 @@ pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
     });
 }
 
-/// Adapts the objects to the real node, which is a new machine on which no container runs yet.
+/// Adapts the saved objects to a test cluster with a real (not simulated) node. That node is a new machine on which no container runs yet,
+/// so the saved Nodes are removed and unfinished pods are reset to Pending or removed.
 fn for_real_node(objects: &mut Vec<Entry>) {
     unbind_local_volumes(objects);
     for prefix in [

@@ -1,4 +1,4 @@
-//! A node's row, and the problems that its conditions show.
+//! Builds the table row of a Node for the web page, with the problems that the Node's conditions show.
 
 use api_machinery::ObjectExt;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A pod's row, with what its own status says about why it does not run.
+//! Builds the web UI's row for a pod, including the reason from the pod's status why it is not running.
 
 use std::sync::LazyLock;
 
@@ -96,7 +96,8 @@ fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| pod.list(&["status", list]))
 }
 
-/// Returns the pod's severity level and its cause. The cause of an error is definite, but for a warning an Event may give a better one.
+/// Returns the severity level of the pod's state, and a message with its cause. For an error, that message is final. For a warning, an
+/// Event may provide a better one.
 fn diagnose(pod: &Value) -> (Level, String) {
     let (phase, message) = (
         pod.text(&["status", "phase"]),

@@ -1,4 +1,4 @@
-//! Joins a Service with its endpoints, and an Ingress with its Services. Pure.
+//! Joins a Service with its endpoints, and an Ingress with its Services, for display in the UI. It does no I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +8,7 @@ pub struct Endpoints<'a> {
     rows: &'a Rows,
     /// The numbers of ready endpoints and of all endpoints, by the key of their Service.
     counts: HashMap<&'a str, (u64, u64)>,
-    /// The key of a Service and the name of its port, for each port that has an endpoint.
+    /// The Service ports that have an endpoint, each as the Service's key and the port's name.
     served: HashSet<(&'a str, &'a str)>,
 }
 
@@ -30,7 +30,8 @@ impl<'a> Endpoints<'a> {
         }
     }
 
-    /// Returns whether the objects of `kind` could be read. If not, nothing is concluded from their absence.
+    /// Returns whether the objects of `kind` could be read from the API. If they could not, a missing object of that kind is not treated as
+    /// a problem.
     fn was_read(&self, kind: &str) -> bool {
         !self.rows.contains_key(&*key("Notice", "", kind))
     }

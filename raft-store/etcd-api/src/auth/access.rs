@@ -36,7 +36,7 @@ pub(super) struct Snapshot {
 #[derive(Default)]
 pub(crate) struct AuthCache {
     newest: ArcSwapOption<Snapshot>,
-    /// Serializes this member's changes of users and roles, so that they do not fence each other.
+    /// A lock that serializes this member's changes to users and roles. Concurrent changes would make each other fail with `Error::Fenced`.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
 

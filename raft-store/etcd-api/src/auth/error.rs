@@ -1,4 +1,5 @@
-//! Why a caller or a change of users and roles is rejected, in etcd's words and codes: clients compare both.
+//! The errors for a rejected caller or a rejected change of users and roles. They have etcd's messages and gRPC codes, because clients
+//! compare both.
 
 use tonic::{Code, Status};
 

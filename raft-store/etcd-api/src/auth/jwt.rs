@@ -9,7 +9,7 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header,
 
 use super::credentials::Claims;
 
-/// The keys and the lifetime of tokens.
+/// The settings for JWT auth tokens: the keys that sign and verify them, and their lifetime.
 pub struct Jwt {
     header: Header,
     /// The signing key. Without it, the member only verifies tokens.

@@ -1,6 +1,7 @@
-//! Users and roles, and every change of them. Pure.
+//! The users and roles of etcd's authentication, and the operations that change them. It does no I/O.
 //!
-//! The rows are `revision` (eight bytes, big-endian), `user/NAME` and `role/NAME`, with the values of etcd's buckets.
+//! They are stored in the rows `revision` (eight bytes, big-endian), `user/NAME` and `role/NAME`, whose values are encoded as in etcd's
+//! buckets.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/auth/store.go`.
 
@@ -60,7 +61,8 @@ impl User {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct AuthState {
     pub enabled: bool,
-    /// The auth revision that clients see. Unlike the version of the rows, it does not count `auth enable`.
+    /// The auth revision that clients see. Unlike the store's internal version of the users and roles, it is not incremented by `auth
+    /// enable`.
     pub revision: u64,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Role>,

@@ -1,4 +1,4 @@
-//! The flusher in a simulation: a task instead of a thread, and a loss of power that tears its last write.
+//! Runs the log flusher in a simulation, as a task instead of a thread. A simulated power loss leaves its last write incomplete.
 
 use std::os::unix::fs::FileExt;
 
@@ -43,7 +43,7 @@ pub(super) async fn run(shared: &Shared) {
 }
 
 impl Flusher {
-    /// Simulates a loss of power while what is queued was being written: any of its sectors may have reached the disk.
+    /// Simulates a power loss in the middle of writing the queued records: a random subset of their sectors reaches the disk.
     fn tear(&mut self, shared: &Shared, queue: &mut Queue) {
         self.compress(shared, queue);
         let Some(Appender {

@@ -17,12 +17,12 @@ pub fn read_only(
     run_read_only(view, horizon, request, &path, &mut left)
 }
 
-/// Returns the size in bytes of the response that a transaction would have on this state. Most transactions read only a few keys, and are
-/// not measured.
+/// Returns the size in bytes of the response that a transaction would have on this state. Returns 0 without measuring if the transaction
+/// reads only a few keys, as most do.
 ///
 /// # Errors
 ///
-/// `AnswerTooLarge` rejects the transaction before it is proposed, so nothing was changed.
+/// Returns `AnswerTooLarge` if the response would be too large. That rejects the transaction before it is proposed, so nothing was changed.
 pub fn measure(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -126,7 +126,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
         })
 }
 
-/// Whether a transaction that only reads asks for serializable reads alone.
+/// Returns whether every operation of the transaction, in both branches and in nested transactions, is a serializable read.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     request
         .success

@@ -10,7 +10,7 @@ const ROUNDS: usize = 60;
 /// The duration of an outage, which is long enough for the other members to make a membership change.
 const OUTAGE: Duration = Duration::from_millis(200);
 
-/// The URLs of each learner.
+/// Returns the peer URLs of each learner among `members`.
 fn learners(members: &[Member]) -> Vec<&[String]> {
     let learners = members.iter().filter(|member| member.is_learner);
     learners.map(|member| &*member.peer_urls).collect()
@@ -48,7 +48,8 @@ async fn acknowledged_membership_change_shows_in_member_lists() {
     }
 }
 
-/// Runs `call`, and breaks the link of the follower `asked` when the leader next writes to it, which it does to make the change.
+/// Runs `call`, a membership change, so that its response is lost. The link to the follower `asked` is cut for a while as soon as the
+/// leader next sends to it, which the leader does to replicate the change.
 async fn with_lost_response<T>(
     cluster: &Cluster,
     asked: usize,

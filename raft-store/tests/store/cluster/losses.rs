@@ -1,4 +1,4 @@
-//! Tests of members that are lost in large numbers, replaced, or so far behind that they need a snapshot.
+//! Tests of clusters that lose many members at once, replace members, or have members so far behind that they need a snapshot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! A CSI driver for tests: its volumes are image files in a folder, which nodes of one machine share.
+//! A CSI driver for tests. Its volumes are image files in a folder that all nodes on one machine share.
 //!
 //! `plugin` serves CSI on a socket and registers with the agent of its node. `controller` does for the cluster what upstream's
-//! external-provisioner, -attacher, -resizer and -snapshotter do: it watches claims, attachments and snapshots, and calls the
-//! plugin. A test makes calls fail by [`faults`], and reads what was called in the journal.
+//! external-provisioner, -attacher, -resizer and -snapshotter do: it watches claims, attachments and snapshots, and calls the plugin. A
+//! test makes calls fail through [`faults`], and reads the driver's journal to see which calls were made.
 
 mod controller;
 mod disks;

@@ -1,7 +1,7 @@
-//! A device plugin and a DRA driver for tests, which speak to the agent as those of vendors do.
+//! A device plugin and a DRA driver for tests, which talk to the agent as a vendor's plugin and driver do.
 //!
-//! Their devices are the lines of `DATA/devices`: a name, and `unhealthy` after it while it is. A container gets their names in a
-//! variable, and `/dev/zero` under each name. Every call is written to `DATA/journal`.
+//! Each line of `DATA/devices` defines one device: its name, followed by `unhealthy` if the device is unhealthy. A container gets the names
+//! of its devices in an environment variable, and `/dev/zero` under each name. Every call is logged to `DATA/journal`.
 
 mod dra;
 mod plugin;
@@ -35,7 +35,7 @@ impl Data {
         text.lines().map(device).collect()
     }
 
-    /// Streams the current devices, and again after each change.
+    /// Returns a stream that yields the current devices at once, and again after each change.
     fn watch(&self) -> BoxStream<'static, Devices> {
         let next = |(data, last): (Data, Option<Devices>)| async move {
             loop {

@@ -1,4 +1,4 @@
-//! The operator's responses to the API server's admission and conversion reviews. Pure.
+//! Computes the operator's responses to the API server's admission and conversion reviews. It does no I/O.
 
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use kube::core::conversion::{ConversionRequest, ConversionResponse, ConversionReview};
@@ -39,7 +39,7 @@ fn complete(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     }
 }
 
-/// The validating webhook, which denies one particular ship as flagship.
+/// The test operator's validating webhook. It denies a Fleet whose `spec.flagship` is "Flying Dutchman", and allows all others.
 fn validate(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     let response = AdmissionResponse::from(&request);
     let flagship = request.object.and_then(|fleet| fleet.spec.flagship);

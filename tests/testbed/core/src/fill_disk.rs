@@ -54,7 +54,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Fills all bytes that are free now. Call it again to fill those that were freed since.
+/// Fills all free space of the file system at `mount_point`. Call it again to fill space that has been freed since.
 pub fn bytes(mount_point: &Path) -> io::Result<()> {
     let path = filler(mount_point)?.join("bytes");
     let mut file = File::options().create(true).append(true).open(path)?;

@@ -1,7 +1,8 @@
-//! Lets a test report that it was skipped for lack of something, so that no test passes silently, and finds test data from outside the
-//! repository.
+//! Lets a test report that it was skipped because a prerequisite is missing, so that no skipped test passes silently. Also locates test
+//! data that is stored outside the repository.
 //!
-//! `scripts/test.sh` names a file in `XEBEC_SKIPPED`, and prints it after the last test.
+//! Skipped tests are recorded in the file that `XEBEC_SKIPPED` names. `scripts/test.sh` sets that variable, and prints the file after the
+//! last test.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 
 const OUTSIDE_DATA: &str = "XEBEC_TEST_DATA";
 
-/// Records that the test, or a part of it, is skipped, because the kernel lacks a feature or the process a permission.
+/// Records that the test, or a part of it, is skipped, because the kernel lacks a feature or the process lacks a permission.
 pub fn because(why: impl Display) {
     let test = std::thread::current();
     let program = std::env::var("NEXTEST_BINARY_ID").unwrap_or_default();
@@ -28,7 +29,8 @@ pub fn missing_tool(name: impl Display) -> String {
     format!("missing tool: {name}")
 }
 
-/// Returns the folder with upstream's golden objects of Kubernetes 1.`minor`, as [`outside_data`] does.
+/// Returns the folder with upstream's golden test objects of Kubernetes 1.`minor`. As with [`outside_data`], if the folder does not exist,
+/// it returns `None` and the test counts as skipped.
 pub fn golden_objects(minor: u32) -> Option<PathBuf> {
     // The version of the recorded documents has its files directly below `kubernetes`.
     const RECORDED_MINOR: u32 = 36;

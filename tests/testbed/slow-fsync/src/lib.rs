@@ -1,8 +1,7 @@
 //! Slows down the disk of one process: loaded by `LD_PRELOAD`, this library delays `fsync`, `fdatasync` and `sync_file_range`.
 //!
 //! The delay, in milliseconds as text, is read on every call from the file that `SLOW_FSYNC_FILE` names, so that it can change while the
-//! process runs. Without the variable or the file nothing is delayed.
-//! Must not know which program it is loaded into.
+//! process runs. Without the variable or the file nothing is delayed. The library must not depend on the program that it is loaded into.
 #![allow(unsafe_code)]
 // Holding up the calling thread is what it is for.
 #![allow(clippy::disallowed_methods)]

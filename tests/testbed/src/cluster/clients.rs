@@ -1,4 +1,4 @@
-//! Clients of kube-rs for a cluster.
+//! Creates kube-rs clients for a test cluster.
 
 use anyhow::Result;
 

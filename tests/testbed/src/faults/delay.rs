@@ -1,5 +1,5 @@
-//! Delays the packets between hosts without netem, which many kernels lack. Two hosts that are apart route to each other
-//! through a pair of TUN devices, and a thread holds each packet back.
+//! Delays the packets between test hosts without using netem, which many kernels lack. Two hosts with a delay between them route their
+//! packets to each other through a pair of TUN devices, and a thread holds each packet back.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -64,7 +64,7 @@ impl Delays {
     }
 }
 
-/// The path between two hosts. Dropping it removes its devices, and with them their routes.
+/// A link between two hosts that delays their packets. Dropping it removes its network devices, and with them their routes.
 struct DelayedLink {
     round_trip: watch::Sender<Duration>,
     stop: CancellationToken,

@@ -19,7 +19,8 @@ pub enum Resource {
     Inodes,
 }
 
-/// The disk of a folder. It is mounted at `data` there, and its image, if it has one, is the file `disk`.
+/// A small test disk that belongs to a folder. It is mounted at `data` in that folder, and its image, if it has one, is the file `disk` in
+/// that folder.
 pub struct Disk {
     mount_point: PathBuf,
     image: PathBuf,
@@ -47,7 +48,7 @@ impl Disk {
         output(mount.arg(&self.mount_point)).map(drop)
     }
 
-    /// Mounts a new ext4. It keeps no blocks back for root, whom a node runs as.
+    /// Creates and mounts an ext4 file system of `bytes` bytes. It has no blocks reserved for root, because the node runs as root.
     pub fn mount_ext4(&self, bytes: u64) -> Result<()> {
         fs::create_dir_all(&self.mount_point)?;
         File::create(&self.image)?.set_len(bytes)?;
@@ -62,7 +63,7 @@ impl Disk {
         output(mount.arg("-oloop").args([&self.image, &self.mount_point])).map(drop)
     }
 
-    /// Unmounts lazily, with all that is mounted below: processes may still be ending.
+    /// Unmounts the disk and all mounts below it. The unmount is lazy, because processes that use the disk may still be exiting.
     pub fn unmount(&self) -> Result<()> {
         output(Command::new("umount").arg("-l").arg(&self.mount_point)).map(drop)
     }

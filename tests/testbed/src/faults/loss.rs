@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use crate::command::run;
 use crate::host::Host;
 
-/// A share of the packets from one address that a host does not receive.
+/// A packet loss fault: a host does not receive a percentage of the packets from one source address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PacketLoss {
     pub from: Ipv4Addr,

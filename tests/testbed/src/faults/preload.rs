@@ -1,4 +1,5 @@
-//! Slow disks and wrong clocks: libraries in a process's `LD_PRELOAD` obey two files, which may change while it runs.
+//! Injects slow disks and wrong clocks into a process, with libraries in its `LD_PRELOAD`. The libraries read the fsync delay and the clock
+//! offset from two files, which may be changed while the process runs.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -9,7 +10,7 @@ use anyhow::Result;
 
 /// The library of the package `slow-fsync`.
 pub const SLOW_FSYNC: &str = "libslow_fsync.so";
-/// The library of the package `clock-offset`.
+/// The file name of the shared library that the package `clock-offset` builds.
 pub const CLOCK_OFFSET: &str = "libclock_offset.so";
 
 /// The files in a folder that control the preloaded libraries for slow fsyncs and clock offsets.
@@ -27,7 +28,8 @@ impl Preload {
         }
     }
 
-    /// Returns the variables that make a process load these libraries, which begin without a fault.
+    /// Returns the environment variables that make a process preload the given fault injection libraries. The fsync delay and the clock
+    /// offset of those libraries are reset to zero.
     pub fn environment(
         &self,
         slow_fsync: Option<&Path>,

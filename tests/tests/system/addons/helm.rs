@@ -1,4 +1,5 @@
-//! HelmCharts with the real `helm`: values, repositories, adoption, permissions, interruptions, and data that must stay.
+//! Tests HelmCharts with the real `helm` binary: values, repositories, adoption of existing releases, permissions, interrupted runs, and
+//! data that must not be deleted.
 
 use std::fs;
 use std::path::PathBuf;
@@ -272,7 +273,7 @@ fn chart_for_another_namespace_needs_an_administrators_permission() -> Result<()
 }
 
 #[test]
-fn a_chart_that_was_never_deployed_is_installed_again() -> Result<()> {
+fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_claim() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -350,7 +351,7 @@ fn tenant_cannot_control_helm_by_editing_release_records() -> Result<()> {
 }
 
 #[test]
-fn one_undo_reverts_the_uninstallation_of_a_release() -> Result<()> {
+fn single_undo_command_restores_an_uninstalled_helm_release() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };

@@ -1,4 +1,5 @@
-//! `--ingress-controller traefik` and `--gateway-api`, with conda-forge's Traefik under the image's name. Needs root.
+//! Tests `--ingress-controller traefik` and `--gateway-api`. conda-forge's build of Traefik runs under the name of the Traefik image. Needs
+//! root.
 
 use std::fs;
 use std::process::Command;
@@ -179,7 +180,7 @@ fn stand_ins() -> String {
         .concat()
 }
 
-/// Returns a CRD with the name of one of the Gateway API's, but without a schema.
+/// Returns a placeholder CRD that has the name of a Gateway API CRD, but whose schema accepts any fields.
 fn stand_in((kind, plural): (&str, &str)) -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let versions = [("v1", true), ("v1beta1", false)].map(|(name, is_stored)| {

@@ -1,5 +1,5 @@
-//! An API that another server serves, as kubectl and the controllers see it: that server is a program on a host of its own,
-//! behind a Service without a selector. Needs root.
+//! Tests an aggregated API as kubectl and the controllers see it. The aggregated server is a program on a host of its own, behind a Service
+//! without a selector. Needs root.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -112,7 +112,7 @@ fn objects_of_an_aggregated_api_behave_like_built_in_objects() -> Result<()> {
     Ok(())
 }
 
-/// Returns what the aggregated server answers on an upgraded connection.
+/// Opens an upgraded connection to the aggregated server through `kubectl proxy`, sends `hello`, and returns the server's response.
 fn shouted(kubectl: &Kubectl) -> Result<String> {
     let mut proxy = Background::start(&mut kubectl.command("proxy --port=0"))?;
     proxy.says("Starting to serve on ", WAIT_TIMEOUT)?;

@@ -1,8 +1,8 @@
-//! Who may see and change what: every route that discovery lists, with every verb, by accounts with few permissions.
+//! Tests authorization: accounts with few permissions try every verb on every route that discovery lists.
 //!
-//! Nothing here names a resource: a new kind, version or subresource is checked as soon as discovery shows it. A kind whose
-//! smallest valid object is more than a name has a line in `examples.json`, and a subresource says in `writes.rs` what it
-//! may change; without that the tests fail.
+//! The tests name no resource, so a new kind, version or subresource is checked as soon as discovery shows it. A kind whose smallest valid
+//! object needs more than a name must have a line in `examples.json`, and `writes.rs` must list what each subresource may change. Otherwise
+//! the tests fail.
 
 mod account;
 mod builtin;

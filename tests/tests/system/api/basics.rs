@@ -24,9 +24,9 @@ spec:
     spec: {containers: [{name: web, image: web:1}]}
 ";
 
-/// Runs the commands that users type first against one cluster, with every kubectl of the machine.
+/// Runs the most basic kubectl commands against one cluster, once with each kubectl binary that is available on the machine.
 #[test]
-fn kubectl_works_as_on_any_kubernetes() -> Result<()> {
+fn kubectl_verbs_work_with_every_installed_kubectl() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     for program in kubectls() {
         let kubectl = Kubectl::new(program, cluster.kubeconfig());
@@ -107,7 +107,7 @@ fn verbs(kubectl: &Kubectl) -> Result<()> {
 
 /// Checks what tools read to assess a cluster: the served groups, the leaders, and health.
 #[test]
-fn tools_find_the_api_groups_leaders_and_health_endpoints() -> Result<()> {
+fn control_plane_serves_its_api_services_leader_leases_and_health_endpoints() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let versions = kubectl.run("api-versions")?;
@@ -146,7 +146,7 @@ fn tools_find_the_api_groups_leaders_and_health_endpoints() -> Result<()> {
 
 /// Sends typical user mistakes, and expects the responses that Kubernetes gives.
 #[test]
-fn bad_input_gets_kubernetes_own_responses() -> Result<()> {
+fn bad_input_gets_the_same_error_messages_as_in_kubernetes() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     contains(
@@ -226,7 +226,8 @@ fn too_large(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the server still serves and has every object after garbage on its port, slow clients and a first restart.
+/// Checks that the server keeps serving after it receives garbage on its port and while idle clients hold connections open, and that it has
+/// every object after it is killed and restarted.
 #[test]
 fn server_survives_garbage_on_its_port_and_kill_9() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
@@ -266,7 +267,7 @@ fn server_survives_garbage_on_its_port_and_kill_9() -> Result<()> {
 
 /// Checks that a second server on the same directory, and a port that is in use, each fail the start with one clear line.
 #[test]
-fn a_start_that_cannot_work_says_why_in_one_line() -> Result<()> {
+fn server_that_cannot_start_prints_the_reason_in_one_line() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let binary = std::fs::read_link(format!("/proc/{}/exe", cluster.pid().context("running")?))?;
     let start = |data: &std::path::Path, port: u16| -> Result<String> {

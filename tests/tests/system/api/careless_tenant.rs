@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};
 
-/// The pattern that selects the quick cases: every kind's highest numbers, and the largest objects of the most expensive kinds.
+/// A regular expression that selects the quick test cases by name. They include the objects of every kind with the highest numeric values,
+/// and the largest objects of the most expensive kinds.
 const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]

@@ -18,7 +18,8 @@ const TEXTS: [&str; 5] = [
     "@artifact/a",
 ];
 
-/// The fields that validation rules require in addition to those that the schemas require.
+/// The fields that the CRDs' validation rules require in addition to those that their schemas require. Each entry holds the kind, the
+/// field, and a valid value as JSON.
 const BY_RULES: [(&str, &str, &str); 2] = [
     (
         "HelmRelease",

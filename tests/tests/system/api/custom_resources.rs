@@ -13,7 +13,7 @@ spec: {berths: 3, ships: [xebec]}
 "#;
 
 #[test]
-fn every_kubectl_works_with_custom_resources() -> Result<()> {
+fn each_tested_kubectl_version_works_with_custom_resources() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     for program in kubectls() {
         let kubectl = Kubectl::new(program, cluster.kubeconfig());
@@ -63,7 +63,7 @@ fn changes(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Checks that invalid harbor objects are rejected, and the messages that kubectl shows for them.
+/// Checks that invalid objects of the test's custom resource `Harbor` are rejected, and that kubectl shows the expected messages.
 fn rejections(kubectl: &Kubectl) -> Result<()> {
     for (from, to, why) in [
         (

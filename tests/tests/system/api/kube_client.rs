@@ -40,7 +40,7 @@ fn reason<T>(reply: Result<T, Error>) -> Result<(u16, String)> {
 }
 
 #[tokio::test]
-async fn typed_objects_round_trip() -> Result<()> {
+async fn kube_rs_client_can_create_update_and_patch_typed_objects() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let version = client.apiserver_version().await?;
@@ -142,7 +142,7 @@ async fn namespace_goes_with_its_content(client: &Client) -> Result<()> {
 
 /// Checks that a watch that `kill -9` interrupts resumes from the last resourceVersion that it saw, with no duplicate or lost events.
 #[tokio::test]
-async fn watches_resume_after_kill() -> Result<()> {
+async fn watches_resume_without_losing_events_after_the_server_is_killed() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let api: Api<ConfigMap> = Api::default_namespaced(client);
@@ -203,7 +203,8 @@ async fn watchers_that_never_read_block_nobody_and_use_bounded_memory() -> Resul
     /// The number of bytes that each update sends to every watcher.
     const UPDATE_BYTES: usize = 200 << 10;
     const UPDATES: usize = 300;
-    /// The limit on the server's memory growth, in MiB. It is far less than 30 queues of 60 MB each would hold.
+    /// The limit on the server's memory growth, in MiB. It is far less than the server would need to queue 60 MB of events for each of the
+    /// test's 30 watchers.
     const GROWTH_LIMIT_MIB: u64 = 256;
     let cluster = Cluster::control_plane()?;
     let pid = cluster.pid().context("running")?;

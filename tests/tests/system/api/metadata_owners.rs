@@ -8,18 +8,20 @@ use std::collections::BTreeSet;
 use conditions::CONDITIONS;
 use tests::repository;
 
-/// The owner that removes a finalizer, annotation, label or taint, or keeps it correct.
+/// Who is responsible for removing a finalizer, annotation, label or taint, or for keeping it correct.
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// The owner is the code in this file, given relative to the repository's root.
+    /// The owner is the code in the named source file. The path is relative to the repository's root.
     By(&'static str),
     /// The owner is the code in this file, which does not spell the name but takes it from this constant.
     ByConstant(&'static str, &'static str),
-    /// No owner is needed: the value stays correct as long as the object exists, and is deleted with it.
+    /// No code needs to update or remove the metadata entry: it stays correct as long as its object exists, and is deleted with the object.
     WithObject,
-    /// The owner is the user: Xebec only reads the value, or records what a user chose.
+    /// The user is responsible for removing or updating this label, annotation or other metadata. Xebec only reads the value, or records
+    /// what a user chose.
     User,
-    /// The name is not set on objects: it is a type, a signer, a resource, or a key of the audit log.
+    /// The name is not used as a label, annotation or other metadata on objects. It is the name of a type, a signer or a resource, or a key
+    /// in the audit log.
     NoMark,
 }
 use End::{By, ByConstant, NoMark, User, WithObject};
@@ -28,7 +30,8 @@ const HELM: &str = "control-plane/addons/src/helm/chart.rs";
 const CONTROLLERS: &str = "control-plane/controllers/src";
 const VOLUME_REPORT: &str = "node/volumes/src/local/report.rs";
 
-/// The finalizers without a domain, which cannot be told from other words in the source code.
+/// The finalizers whose names have no domain prefix, each with the source file that handles it. They are listed here because a search of
+/// the source code cannot tell them from ordinary words.
 const PLAIN_FINALIZERS: [(&str, &str); 2] = [
     (
         "orphan",
@@ -40,7 +43,8 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Every name with a domain that occurs in the source code, sorted, with its owner.
+/// Every domain-qualified name in the source code, such as a label, annotation or finalizer, in sorted order. Each comes with the owner
+/// that removes it from objects or keeps it correct.
 const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
     (".kube/cache", NoMark),
@@ -524,7 +528,7 @@ fn report(findings: Vec<String>) {
 }
 
 #[test]
-fn every_finalizer_label_annotation_and_taint_has_an_owner() {
+fn every_finalizer_label_annotation_and_taint_in_the_code_has_a_declared_maintainer() {
     let files = product();
     let found: BTreeSet<&str> = files.iter().flat_map(|(_, text)| marks(text)).collect();
     let known: BTreeSet<&str> = MARKS.iter().map(|(name, _)| *name).collect();
@@ -557,7 +561,7 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
 
 /// Checks that each finalizer is removed by a controller that examines all objects at every start, since finalizers block deletion.
 #[test]
-fn finalizers_are_removed_by_controllers() {
+fn every_known_finalizer_has_a_controller_that_removes_it() {
     let finalizers = MARKS.iter().filter(|(name, _)| {
         ["-protection", "-finalizer", "job-tracking"]
             .iter()
@@ -575,7 +579,7 @@ fn finalizers_are_removed_by_controllers() {
 }
 
 #[test]
-fn every_condition_has_an_owner() {
+fn every_file_that_writes_status_conditions_has_a_declared_maintainer_for_them() {
     let mut findings = Vec::new();
     for (path, text) in product() {
         let row = CONDITIONS.iter().find(|(file, ..)| *file == path);

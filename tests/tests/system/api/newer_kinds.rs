@@ -109,7 +109,7 @@ fn request_of_a_pod(kubectl: &Kubectl) -> Result<Value> {
 }
 
 #[test]
-fn node_requests_a_pod_certificate_and_only_its_signer_answers() -> Result<()> {
+fn node_can_request_a_pod_certificate_and_only_the_named_signer_may_answer() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     allow_jane(

@@ -1,4 +1,4 @@
-//! API Priority and Fairness: its objects, and what one tenant can do to the others.
+//! Tests API Priority and Fairness: its API objects, and how much one tenant's load can affect other tenants.
 
 mod tenants;
 

@@ -1,4 +1,5 @@
-//! Tests where a master's calls to an OIDC issuer and to S3 arrive, for each form of the proxy environment variables. Needs root.
+//! Tests whether a master's calls to an OIDC issuer and to S3 go directly or through the proxy, for each form of the proxy environment
+//! variables. Needs root.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -10,7 +11,7 @@ use tests::{Network, Process, binary, eventually};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
-fn calls_to_the_oidc_issuer_and_s3_follow_the_same_proxy_rule() -> Result<()> {
+fn calls_to_the_oidc_issuer_and_s3_both_honor_the_proxy_environment_variables() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     // Loopback addresses are never proxied, so the servers are at this end of the host's link.

@@ -1,4 +1,5 @@
-//! An autoscaler takes a Deployment to zero and back, on the metric of an adapter that runs on a host of its own. Needs root.
+//! Tests that a HorizontalPodAutoscaler scales a Deployment to zero and back, based on an external metric from an adapter that runs on a
+//! separate host. Needs root.
 
 use std::time::Duration;
 
@@ -78,7 +79,8 @@ spec:
   - {type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: "10"}}}
 "#;
 
-/// Waits for the Deployment's replicas, and for the autoscaler's observed generation and condition `ScaledToZero`.
+/// Waits until `expected` matches three values, separated by spaces: the Deployment's replicas, the autoscaler's observed generation, and
+/// the status of its condition `ScaledToZero`.
 fn shows(kubectl: &Kubectl, expected: &str) -> Result<()> {
     eventually(expected, TIMEOUT, || {
         let replicas = kubectl.run("get deployment worker -o jsonpath={.spec.replicas}")?;

@@ -1,5 +1,5 @@
 //! Tests of the security defaults: encryption at rest, the audit log, file modes, and who may see and do what. They use a control plane
-//! without a node, unauthenticated clients, and nodes that are only certificates.
+//! without a node, and unauthenticated clients. Nodes are represented only by clients with node certificates.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,8 +18,8 @@ use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 
 /// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A marker text that must not appear anywhere on disk, unlike the control text. The datastore compresses what repeats, so both texts share
-/// nothing with each other or with the rest of an object.
+/// A marker text that must not appear anywhere on disk. A second text serves as the test's control, and must appear there. The datastore
+/// compresses repeated text, so the two texts have nothing in common with each other or with the rest of an object.
 const MARKER: &str = "Qz7Xk2Jw9Vb4Hy6Zq1Wj8Kx3";
 const CONTROL: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 
@@ -289,7 +289,7 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
     refused(&short, "GET", "/version", Value::Null, 401, "Unauthorized").await
 }
 
-/// A certificate request for a node's name.
+/// Returns a certificate signing request in PEM for the identity `system:node:NODE`, where `NODE` is `node`.
 fn request_for(node: &str, key: &KeyPair) -> Result<String> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);

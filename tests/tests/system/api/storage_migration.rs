@@ -1,4 +1,4 @@
-//! A StorageVersionMigration retires an old version of a custom resource.
+//! Tests that a StorageVersionMigration rewrites custom resources in the new storage version, so that the old version can be retired.
 
 use std::time::Duration;
 

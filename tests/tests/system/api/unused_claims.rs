@@ -1,4 +1,4 @@
-//! The condition `Unused` of a claim follows the pods that use it.
+//! Tests that the condition `Unused` of a PersistentVolumeClaim changes as pods start and stop using the claim.
 
 use std::time::Duration;
 

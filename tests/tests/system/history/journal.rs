@@ -1,4 +1,4 @@
-//! What the journal records, how it protects Secrets, and its limits.
+//! Tests what the journal of object changes records, how it protects Secrets, and its limits.
 
 use std::process::Command;
 
@@ -204,7 +204,7 @@ fn journal_of_a_large_deletion_does_not_fill_the_store_quota() -> Result<()> {
 }
 
 #[test]
-fn a_master_of_the_last_release_shares_the_journal() -> Result<()> {
+fn masters_of_this_version_and_the_last_release_can_undo_each_others_deletions() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released(&directory)? else {
         return Ok(());

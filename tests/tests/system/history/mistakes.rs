@@ -1,4 +1,5 @@
-//! Tests that a mistake of many changes is undone as a whole, and that a name that can mean two changes is never guessed.
+//! Tests that a mistake that consists of many changes is undone as a whole, and that an undo never guesses when a name could refer to two
+//! different changes.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +44,8 @@ fn create(kubectl: &Kubectl, name: &str, owner: Option<&str>) -> Result<()> {
         .map(drop)
 }
 
-/// Creates, changes or deletes one ConfigMap. Each has a dependent that the garbage collector deletes with it.
+/// Randomly creates, changes or deletes one ConfigMap. Each ConfigMap is created with a dependent, which the garbage collector deletes
+/// together with it.
 fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
     let name = ["a", "b", "c"][random.random_range(0..3)];
     let dependent = format!("{name}-dependent");
@@ -70,9 +72,10 @@ fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
         .map(drop)
 }
 
-/// Returns the UID and the replicas of each workload, the UID of each claim, and the number of pods that their controllers keep.
+/// Returns one line for each StatefulSet, claim and pod in the namespace `shop`, for comparing states. A line has the object's name,
+/// replicas, owner and deletion timestamp, and its UID unless it is a pod.
 ///
-/// It includes their owners, because a restored claim is deleted with its StatefulSet only once the controller has adopted it again.
+/// The owners are included because a restored claim is deleted with its StatefulSet only once the controller has adopted it again.
 fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
     let list = get(kubectl, "-n shop statefulsets,persistentvolumeclaims,pods")?;
     let items = list["items"].as_array().context("no items")?;
@@ -358,7 +361,8 @@ fn undo_restores_a_claim_that_was_terminating_before_the_journal_began() -> Resu
 }
 
 #[test]
-fn undo_of_a_time_period_deletes_no_data_and_reverts_a_recreated_object() -> Result<()> {
+fn undo_by_time_refuses_to_delete_volume_data_and_reverts_edits_to_a_recreated_object() -> Result<()>
+{
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let apply = |object: Value| kubectl.run_with("apply -f -", &object.to_string());
@@ -407,7 +411,7 @@ fn undo_of_a_time_period_deletes_no_data_and_reverts_a_recreated_object() -> Res
 }
 
 #[test]
-fn undo_keeps_a_replacement_if_the_earlier_object_would_be_rejected() -> Result<()> {
+fn undo_keeps_a_recreated_object_if_admission_would_reject_the_deleted_original() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let uid =
@@ -435,7 +439,7 @@ fn undo_keeps_a_replacement_if_the_earlier_object_would_be_rejected() -> Result<
 }
 
 #[test]
-fn partial_undo_continues_without_a_claim_that_a_pod_uses() -> Result<()> {
+fn partial_undo_skips_a_terminating_claim_that_a_pod_uses_and_restores_the_rest() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     kubectl.run("create namespace shop")?;

@@ -15,7 +15,7 @@ use tests::{Kubectl, Network};
 use super::{changes, fails, get, until, xebec};
 use crate::masters::continuous_backup::{await_backup, prepare, start, three_masters};
 
-/// A ConfigMap's namespace and name, or a namespace's name and "".
+/// The key of an object: the namespace and name of a ConfigMap, or the name of a Namespace and an empty string.
 type Key = (String, String);
 type State = BTreeMap<Key, Object>;
 
@@ -298,7 +298,7 @@ impl Model {
 }
 
 #[test]
-fn journal_undos_and_restores_agree_with_a_model() -> Result<()> {
+fn history_journal_undos_and_restores_match_a_reference_model_under_random_changes() -> Result<()> {
     let setting = |name, default: u64| std::env::var(name).map_or(Ok(default), |text| text.parse());
     let mut random = StdRng::seed_from_u64(setting("HISTORY_SEED", 1)?);
     let (network, folder) = (Network::new()?, tempfile::tempdir()?);

@@ -1,4 +1,4 @@
-//! Deletions and updates of an application are undone.
+//! Tests that `xebec undo` reverts deletions and updates of an application's objects.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

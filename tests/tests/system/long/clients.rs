@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, cache, eventually, python_clients, repository, run};
 
-/// Runs a command in `clients/`, against a cluster with the pod of `pod.yaml`.
+/// Starts a cluster with the pod of `pod.yaml`, runs `program` with `arguments` against it in the directory `clients/`, and checks that the
+/// program succeeds. `libraries` names the directory of installed client libraries that the program uses.
 fn passes(program: impl AsRef<OsStr>, libraries: &str, arguments: &str) -> Result<()> {
     let installed = cache().context("no home directory")?.join("clients");
     ensure!(
@@ -53,6 +54,6 @@ fn the_javascript_client_works() -> Result<()> {
 }
 
 #[test]
-fn ansible_works() -> Result<()> {
+fn ansible_playbook_succeeds_against_the_cluster() -> Result<()> {
     passes("python3", "python", "-m ansible playbook playbook.yaml")
 }

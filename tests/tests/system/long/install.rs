@@ -1,4 +1,5 @@
-//! The packages on fresh machines, by the commands of the README and the manual: install, join, upgrade, go back, remove. Needs root.
+//! Tests the packages on fresh machines, using the commands in the README and the manual to install, join, upgrade, roll back and
+//! uninstall. Needs root.
 
 mod cgroups;
 mod procedures;
@@ -46,7 +47,8 @@ impl Reader {
         self.lines(machine, &block(page, heading, 0)?)
     }
 
-    /// Joins the machine `new` with a two-line block of the manual: one line for a master, and one for the joining machine.
+    /// Joins the machine `new` to the cluster by running the code block `number` of the README's section "Add machines". The block's first
+    /// line runs on `master`, and its second line on `new`.
     fn join(&mut self, master: &FreshMachine, new: &FreshMachine, number: usize) -> Result<()> {
         let lines = block(README, "Add machines", number)?;
         self.token = self.lines(master, &lines[..1])?;

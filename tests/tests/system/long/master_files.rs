@@ -1,7 +1,8 @@
-//! Removes, truncates and damages each file of a master outside its store in turn. `chaos file-sweep` does that for the store.
+//! Removes, truncates and damages each of a master's files outside its store, one at a time. `chaos file-sweep` does the same for the
+//! store's files.
 //!
-//! Every start must either serve a Secret to the earlier credentials, or refuse to start. After it has refused, restoring the file must fix
-//! it.
+//! After each fault, the master must either refuse to start, or start and serve a Secret to a client with the credentials from before the
+//! fault. If it refuses, it must start once the file is restored.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,8 @@ fn faults(content: &[u8]) -> [(&'static str, Option<Vec<u8>>); 3] {
     ]
 }
 
-/// Starts the master, and kills it once it has served the Secret. Returns false if it has ended by itself.
+/// Starts the master, and returns whether it serves the test's Secret. If it does, the master is killed. Returns `false` if the master
+/// exits by itself instead.
 fn serves(master: &mut Machine, kubectl: &Kubectl) -> Result<bool> {
     master.spawn()?;
     let served = eventually("the master serves or refuses", START_TIMEOUT, || {
@@ -98,7 +100,8 @@ fn sole_master_serves_or_refuses_to_start_after_each_file_fault() -> Result<()> 
 }
 
 #[test]
-fn one_of_three_masters_serves_or_refuses_to_start_after_each_file_fault() -> Result<()> {
+fn master_of_three_with_a_missing_or_damaged_file_either_serves_or_refuses_to_start() -> Result<()>
+{
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());
     let (mut masters, _) = three_masters(&network, &[&flag])?;

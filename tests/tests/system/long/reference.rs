@@ -1,4 +1,4 @@
-//! The reference cluster goes through its steps for `REFERENCE_MINUTES` (docs/development/README.md#the-reference-cluster).
+//! Runs the steps of the reference cluster test for `REFERENCE_MINUTES` minutes (docs/development/README.md#the-reference-cluster).
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use tests::{binary, released};
 use crate::reference::{Settings, run, short};
 
 #[test]
-fn reference_cluster_shows_only_the_disruptions_that_each_step_explains() -> Result<()> {
+fn reference_cluster_has_no_disruptions_other_than_those_expected_from_each_operation() -> Result<()>
+{
     let path = |name| std::env::var_os(name).map(PathBuf::from);
     let minutes = std::env::var("REFERENCE_MINUTES").map_or(Ok(30), |text| text.parse::<u64>());
     let directory = tempfile::tempdir()?;

@@ -1,4 +1,5 @@
-//! A rolling upgrade from the last release and its rollback, under load. In between, Kubernetes is raised and lowered.
+//! Tests a rolling upgrade from the last release and its rollback, under load. Between the two, the cluster's Kubernetes version is raised
+//! and lowered again.
 
 mod formats;
 
@@ -7,8 +8,8 @@ use tests::{binary, contains, released};
 
 use crate::chaos::run_chaos;
 
-/// Checks a rolling upgrade and rollback of masters and nodes under load. Without the released binary, this version is upgraded to itself.
-/// How long clients wait is checked only by the long form.
+/// Checks a rolling upgrade and rollback of masters and nodes under load. If the released binary is not available, this version is upgraded
+/// to itself. How long clients have to wait is checked only by the long-running form of this test.
 #[test]
 fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -14,7 +14,7 @@ use tests::{
     repository, run,
 };
 
-/// The timeout for one step on a busy machine.
+/// How long the test waits for one operation. It is long enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PAGES: [&str; 4] = [
@@ -24,7 +24,8 @@ const PAGES: [&str; 4] = [
     "docs/disaster-recovery.md",
 ];
 
-/// A script that turns the directory `$1` into a machine named `$2`, and keeps it alive until the script is killed.
+/// A script that simulates a machine with the host name `$2`, whose `/var/lib` is stored below the directory `$1`. The machine exists until
+/// the script is killed.
 const MACHINE: &str = r#"
 set -eu
 mkdir -p "$1/var/lib"
@@ -128,8 +129,8 @@ impl Operator {
         self.meant.push((text, here.trim().to_owned()));
     }
 
-    /// Adapts a line of a page to this test, in which masters run in the foreground and without pods. Other tests cover the service and
-    /// pods.
+    /// Adapts a command line from a page of the manual to this test, in which masters run in the foreground and without pods. Other tests
+    /// cover masters that run as a service and that have pods.
     fn here(&self, line: &str) -> String {
         let line = bare(line).replace("xebec install server", "xebec server");
         let mut line = line.replace("xebec server", "xebec server --disable-agent");
@@ -240,7 +241,7 @@ fn fewer_controllers(operator: &mut Operator, machine: &mut Machine) -> Result<(
     })
 }
 
-/// Returns the number of controllers that this master started most recently.
+/// Returns how many controllers this master started the last time that it started its controllers, according to its log.
 fn controllers(machine: &Machine) -> Result<usize> {
     let log = machine.started.as_ref().context("running")?.tail();
     let (_, number) = log.rsplit_once(" controllers=").context(log.clone())?;

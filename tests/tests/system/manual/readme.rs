@@ -1,4 +1,5 @@
-//! The README's commands as a new user types them: up, a look around, up again, down, clean-data. Needs root.
+//! Runs the README's commands as a new user would: starts the cluster (`up`), inspects it, runs `up` again, stops it (`down`), and deletes
+//! its data (`clean-data`). Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +9,7 @@ use tests::{
     Kubectl, Output, binary, contains, example_images, free_port, kubectls, repository, run,
 };
 
-/// Runs the Makefile's scripts with a directory and ports of their own.
+/// A runner for the scripts that the Makefile calls. It gives them a temporary directory and separate ports.
 struct Scripts {
     directory: tempfile::TempDir,
     flags: String,

@@ -80,7 +80,8 @@ fn follows(master: &Machine, node: &Machine) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a new pod starts on the node that follows the rotation, and that the API server reaches it there.
+/// Checks that a new pod called `name` starts on the worker that stayed up during the CA rotation, and that `kubectl logs` and `kubectl
+/// exec` work for it.
 fn works(kubectl: &Kubectl, name: &str) -> Result<()> {
     let node = format!(r#"--overrides={{"spec":{{"nodeName":"{}"}}}}"#, NODES[0]);
     let command = "sh -c 'echo started; exec sleep 1000'";

@@ -1,4 +1,5 @@
-//! Continuous backup of three masters: restores to random moments, and the loss of all masters under load. Needs root.
+//! Tests the continuous backup of three masters: restoring to random points in time, and recovering from the loss of all masters under
+//! load. Needs root.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -68,7 +69,7 @@ pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Ma
     Ok((masters, format!("--token={}", server_token.trim())))
 }
 
-/// Waits until the cluster is healthy and its backup has no lag. Returns the number of the leader.
+/// Waits until the cluster is healthy and its continuous backup has caught up. Returns the index of the master that is the leader.
 pub(crate) fn await_backup(master: &Machine) -> Result<usize> {
     until("the backup has caught up", || {
         let status: Value =
@@ -178,7 +179,8 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     Ok(())
 }
 
-/// Creates numbered Secrets as long as `running` lives. Returns when each was acknowledged.
+/// Creates numbered Secrets until the last strong reference to `running` is dropped. Returns the time at which each Secret's creation was
+/// acknowledged.
 #[tokio::main(flavor = "current_thread")]
 async fn load(kubeconfig: Kubeconfig, running: Weak<()>) -> Result<Vec<Instant>> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -204,7 +206,7 @@ async fn load(kubeconfig: Kubeconfig, running: Weak<()>) -> Result<Vec<Instant>>
     Ok(acknowledged)
 }
 
-/// Waits until the bucket has a change from after this call.
+/// Waits until the backup in the S3 bucket includes a change that was made after this function was called.
 fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
     let begun = Timestamp::now();
     until("the only timeline has some of the load", || {

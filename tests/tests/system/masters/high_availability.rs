@@ -1,4 +1,5 @@
-//! Three masters on hosts of their own: they join with a token, each answers, any of them may be lost. Needs root.
+//! Tests a cluster of three masters, each on its own host: they join with a token, each of them serves requests, and the cluster survives
+//! the loss of any one. Needs root.
 
 mod quotas;
 
@@ -371,7 +372,7 @@ fn lost_cluster_is_restored_from_a_snapshot_and_the_server_token() -> Result<()>
 /// Rotates the CA and the service-account key while everything runs, with one master down meanwhile. The old credentials stay valid until
 /// the rotation is finished, and only the new ones are valid afterwards.
 #[test]
-fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
+fn rotating_the_ca_and_service_account_key_reaches_every_master_without_disruption() -> Result<()> {
     let network = Network::new()?;
     let first = Master::start(network.host(10)?, "master-1", &[])?;
     let join = join_flags(&first)?;

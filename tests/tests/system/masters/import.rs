@@ -1,4 +1,5 @@
-//! `xebec import` from a real etcd, with keys in k3s' layout, and what it rejects. `long::import` has a whole upstream cluster.
+//! Tests `xebec import` from a real etcd whose keys are in k3s' layout, and the inputs that it rejects. `long::import` tests the import of
+//! a whole upstream cluster.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Workers that join with a token: a master and nodes on hosts of their own, as network namespaces. Needs root.
+//! Tests workers that join a cluster with a token. The master and the nodes run on separate hosts, which are network namespaces. Needs
+//! root.
 
 use std::path::Path;
 use std::time::Duration;
@@ -59,7 +60,7 @@ fn workers_join_with_a_token() -> Result<()> {
 /// Checks that machines can join at an address that the master's certificate does not include. The master gets the address after it has
 /// created its certificate, as if a load balancer or a DNS name pointed to it.
 #[test]
-fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
+fn machines_can_join_through_an_address_that_is_not_in_the_masters_certificate() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut master = Machine::start(network.host(10)?, "server", "master-1", &flags)?;
@@ -143,7 +144,7 @@ fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<(
     Ok(())
 }
 
-/// Checks that each rejected join reports its reason.
+/// Checks that joins with an invalid, unknown or deleted token are rejected, each with a message that gives the reason.
 fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result<()> {
     let (hash, bootstrap) = good.split_once("::").context("a token")?;
     let wrong_cluster = format!("K10{}::{bootstrap}", "0".repeat(64));

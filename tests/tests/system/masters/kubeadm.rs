@@ -123,7 +123,8 @@ impl Joining {
         map["data"][format!("jws-kubeconfig-{}", self.id)].as_str()
     }
 
-    /// Trusts the kubeconfig's CA if its key is the pinned one, and repeats the request with that CA alone.
+    /// Checks that the key of the kubeconfig's CA matches the pinned hash. It then fetches the kubeconfig again, trusting only that CA, and
+    /// checks that it is the same.
     fn trust(&self, kubeconfig: &str) -> Result<()> {
         let ca = field(kubeconfig, "certificate-authority-data")?;
         std::fs::write(self.path("ca.crt"), STANDARD.decode(ca)?)?;
@@ -137,7 +138,8 @@ impl Joining {
         Ok(())
     }
 
-    /// Obtains a new node's certificate through a request that is approved and signed for any holder of a token.
+    /// Obtains a new node's client certificate through a CertificateSigningRequest. Such a request is approved and signed automatically for
+    /// any holder of a bootstrap token.
     fn certificate(&self, flags: &[&str]) -> Result<()> {
         let subject = format!("/O=system:nodes/CN=system:node:{NODE}");
         self.openssl(

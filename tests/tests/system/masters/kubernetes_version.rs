@@ -1,4 +1,4 @@
-//! The version of Kubernetes is a setting of the cluster, which one command raises and lowers. Needs root.
+//! Tests that the Kubernetes version is a cluster setting that can be raised and lowered with one command. Needs root.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ fn master(network: &Network, number: u8, flags: &[String]) -> Result<(Machine, K
     Ok((machine, kubectl))
 }
 
-/// Returns the flags with which a machine joins. `flag` is the one that names a master.
+/// Returns the flags with which a machine joins the cluster of `first` in the given `role`. `flag` is the name of the flag that takes the
+/// master's URL.
 fn joining(first: &Machine, role: &str, flag: &str) -> Result<Vec<String>> {
     let secret = token(&first.kubeconfig(), &["create", "--role", role])?;
     Ok(vec![

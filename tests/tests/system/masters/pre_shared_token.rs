@@ -9,7 +9,7 @@ use tests::{
     Machine, Network, Output, binary, contains, eventually, ready_nodes, run, token, xebec,
 };
 
-/// The timeout for one step on a busy machine.
+/// How long the test waits for one operation. It is long enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const TOKEN: &str = "a \"long\" token: with $igns & spaces";
 const AGENT_TOKEN: &str = "weak";

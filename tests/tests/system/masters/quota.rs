@@ -1,4 +1,4 @@
-//! The alarm of a store at its quota clears by itself.
+//! Tests that the alarm of a store that has reached its quota is cleared automatically once objects are deleted.
 
 use std::time::Duration;
 

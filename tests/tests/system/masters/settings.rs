@@ -1,4 +1,4 @@
-//! Cluster settings through a replacement and a restore, and in a copy. Needs root.
+//! Tests the cluster's settings after a master is replaced, after a restore, and in a restored copy of the cluster. Needs root.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn start(master: &mut Machine) -> Result<()> {
     })
 }
 
-/// Runs a command on that machine, and returns its output with runs of spaces collapsed.
+/// Runs `xebec` with `arguments` on the host of `master`, and returns its output with each run of whitespace collapsed to one space.
 fn on(master: &Machine, arguments: &str) -> Result<String> {
     let mut command = master.host.command(binary()?);
     command

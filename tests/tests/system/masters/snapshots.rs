@@ -1,4 +1,4 @@
-//! Scheduled snapshots: they are taken, pruned and reported, and a cluster comes back from one.
+//! Tests that scheduled snapshots are taken, pruned and reported, and that a cluster can be restored from one.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Two masters and a witness on loopback: who may join, what the witness is given, and the loss of each.
+//! Tests a cluster of two masters and a witness on loopback: who may join, which data the witness receives, and what happens when each of
+//! the three is lost.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,8 +12,8 @@ use tests::{Cluster, Process, binary, contains, eventually, run, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// A marker text that the test searches for in the witness's data. It repeats nothing of its object, so the datastore's compression leaves
-/// it intact.
+/// A marker text that the test searches for in the witness's data. No part of it occurs elsewhere in the object that holds it, so the
+/// datastore's compression leaves it intact.
 const PLAIN: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 /// "confidential" in base64.
 const SECRET: &str = "Y29uZmlkZW50aWFs";

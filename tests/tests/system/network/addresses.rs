@@ -1,4 +1,4 @@
-//! Addresses that move: the masters' virtual IP, and those of a load balancer's pool. Needs root.
+//! Tests of IP addresses that move between machines: the masters' virtual IP, and the addresses of a load balancer pool. They need root.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -18,7 +18,7 @@ fn beside(machine: &Machine, last: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, last)
 }
 
-/// Starts a master without a node, and restarts it with the given flags.
+/// Starts a master without a node agent, waits until it serves, and restarts it with the additional flags that `flags` returns.
 fn first_master(network: &Network, flags: impl Fn(&Machine) -> Vec<String>) -> Result<Machine> {
     let alone = ["--disable-agent".to_owned()];
     let mut master = Machine::start(network.host(10)?, "server", "master-10", &alone)?;

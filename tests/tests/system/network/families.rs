@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Host, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Starts a master or a node that has to find its addresses itself.
+/// Starts a master or a node without `--node-ip`, so that it must detect its own addresses.
 fn start(host: Host, role: &str, name: &str, flags: &[String]) -> Result<Machine> {
     let mut machine = Machine::prepare(tests::binary()?, host, role, name, flags)?;
     machine
@@ -18,7 +18,7 @@ fn start(host: Host, role: &str, name: &str, flags: &[String]) -> Result<Machine
     Ok(machine)
 }
 
-/// The flags with which a further machine of that role joins.
+/// Creates a join token on `master`, and returns the flags with which another machine joins in `role` through the master's `address`.
 fn join_flags(master: &Machine, role: &str, address: &str) -> Result<Vec<String>> {
     let token = eventually("a token is created", WAIT_TIMEOUT, || {
         token(&master.kubeconfig(), &["create", "--role", role])
@@ -28,7 +28,7 @@ fn join_flags(master: &Machine, role: &str, address: &str) -> Result<Vec<String>
     Ok(vec![server, format!("--token={}", token.trim())])
 }
 
-/// Stops a master and starts it with these flags in place of `former` ones.
+/// Restarts a master with changed flags: removes the flags that start with `former`, and adds `flags`.
 fn restart_with(master: &mut Machine, former: &str, flags: &[&str]) -> Result<()> {
     master.arguments.retain(|flag| !flag.starts_with(former));
     master.arguments.extend(flags.iter().map(|f| f.to_string()));
@@ -118,7 +118,7 @@ fn a_cluster_runs_on_machines_without_ipv4() -> Result<()> {
 }
 
 #[test]
-fn an_ipv4_cluster_gains_ipv6() -> Result<()> {
+fn an_ipv4_cluster_can_be_converted_to_dual_stack() -> Result<()> {
     let network = Network::new()?;
     let mut master = start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

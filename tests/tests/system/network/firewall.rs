@@ -1,4 +1,5 @@
-//! The manual's commands with the real ufw and firewalld, and the check that notices a firewall between pods and the API. Needs root.
+//! Tests the manual's firewall commands with the real ufw and firewalld. Also tests the health check that detects a firewall between pods
+//! and the API. Needs root.
 
 use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
@@ -67,7 +68,8 @@ fn pods_reach_the_api_with_the_manuals_ufw_rules_and_a_check_detects_when_they_c
     })
 }
 
-/// A script that runs the firewalld below `$1` with its own configuration. The socket of its bus belongs to the network namespace.
+/// A script that runs the firewalld installed below the root directory `$1`, with a separate configuration. Its D-Bus socket is an abstract
+/// one, so it is private to the network namespace.
 const FIREWALLD: &str = r#"root=$1
     for folder in run var/log etc/firewalld/zones; do mount -t tmpfs -o X-mount.mkdir tmpfs "$root/$folder"; done
     mount -t proc proc "$root/proc"; mount --bind /dev "$root/dev"
@@ -76,7 +78,8 @@ const FIREWALLD: &str = r#"root=$1
 const BUS: &str = "DBUS_SYSTEM_BUS_ADDRESS=unix:abstract=firewalld";
 
 #[test]
-fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_pods_reach_the_api() -> Result<()> {
+fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_check_give()
+-> Result<()> {
     let root = cache().context("no cache directory")?.join("firewalld");
     ensure!(
         root.exists(),

@@ -1,4 +1,5 @@
-//! On each kind of host and network, a large upload from outside arrives at a pod of another node, or a check names the cause. Needs root.
+//! Tests the pod network on each kind of host and network. Either a large upload from outside the cluster reaches a pod on another node, or
+//! a check reports why it cannot. Needs root.
 
 use std::process::Command;
 use std::time::Duration;
@@ -43,8 +44,8 @@ const CLOUD: &str = "ip saddr 10.42.0.0/16 drop;";
 const UNDO: &str = "nft add table inet host; nft delete table inet host; ip link del other || true
     for chain in INPUT FORWARD; do iptables -P $chain ACCEPT; iptables -F $chain; done";
 
-/// The networks on which pods must work, each as a name, the rules of the switch, and a script for both hosts. Plain routes work for all
-/// rows before the stateful firewall.
+/// The network setups on which pods must work. Each row has a name, the packet filter rules of the network switch between the two hosts,
+/// and a script that runs on both hosts. Plain routes work in all rows above the one for the stateful firewall.
 const WORKING: [(&str, &str, &str); 6] = [
 ("a plain LAN", "", ""),
 ("Docker's firewall", "", "iptables -P FORWARD DROP"),
@@ -56,7 +57,8 @@ const WORKING: [(&str, &str, &str); 6] = [
 ("a cloud's subnet with a silent MTU of 1400", "ip saddr 10.42.0.0/16 drop; udp dport 8472 ip length 1401-1500 drop;", ""),
 ];
 
-/// The networks that break pod traffic, each as the message that a check must give, the rules of the switch, and a script for both hosts.
+/// Network setups that break pod traffic. Each has the message that a health check must report, the filter rules of the switch between the
+/// hosts, and a script that runs on both hosts.
 const NAMED: [(&str, &str, &str); 4] = [
     (
         "the chain `inet host c` drops forwarded packets",
@@ -185,7 +187,7 @@ fn large_upload_reaches_a_pod_on_another_node_on_every_kind_of_network() -> Resu
 }
 
 #[test]
-fn health_check_names_what_breaks_the_pod_network() -> Result<()> {
+fn health_check_reports_the_cause_when_the_pod_network_is_broken() -> Result<()> {
     let mut site = Site::start()?;
     contains(&site.preflight()?, "ok       network")?;
     for (cause, switch, hosts) in NAMED {

@@ -1,4 +1,5 @@
-//! With its own network turned off, a node runs pods with the reference CNI plugins, upstream's kube-proxy and CoreDNS. Needs root.
+//! Tests that a node with Xebec's built-in networking turned off runs pods with the reference CNI plugins, upstream's kube-proxy and
+//! CoreDNS. Needs root.
 
 mod alone;
 

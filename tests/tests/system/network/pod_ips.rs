@@ -1,4 +1,4 @@
-//! A node of a dual-stack cluster whose primary family is IPv6: its addresses, and those of its pods. Needs root.
+//! Tests the addresses of a node and of its pods in a dual-stack cluster whose primary family is IPv6. Needs root.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! NetworkPolicies on two nodes, and the stream from which nodes learn them.
+//! Tests NetworkPolicies on two nodes, and the stream through which the masters send the policies to the nodes.
 
 use std::process::Command;
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn address(kubectl: &Kubectl, pod: &str) -> Result<String> {
     kubectl.run(&format!("get pod {pod} -o jsonpath={{.status.podIP}}"))
 }
 
-/// Whether `host` responds to `pod`. Any failure but a timeout is an error.
+/// Returns whether an HTTP request from `pod` to `host` gets a response. A timeout gives `false`, and any other failure is an error.
 fn reaches(kubectl: &Kubectl, pod: &str, host: &str) -> Result<bool> {
     let get = format!("timeout 2 wget -q -O - http://{host}:8080; echo status $?");
     let output = kubectl.run_with(&format!("exec -i {pod} -- sh"), &get)?;
@@ -123,7 +123,8 @@ fn explain(kubectl: &Kubectl, from: &str, to: &str) -> Result<Output> {
 }
 
 #[test]
-fn policies_hold_across_nodes_from_the_first_packet_and_without_the_agent() -> Result<()> {
+fn network_policies_apply_across_nodes_from_the_first_packet_and_while_the_agent_is_down()
+-> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let advertise = format!("--advertise-address={}", host.address);
@@ -173,8 +174,8 @@ fn policies_hold_across_nodes_from_the_first_packet_and_without_the_agent() -> R
     until(kubectl, "other", &db, true)
 }
 
-/// Checks that a server on the worker that admits only `kube-dns` gets the queries that the master's DNS forwards, but no other connection
-/// from the master.
+/// Checks that DNS queries that the master's cluster DNS forwards count as traffic from `kube-dns`. A server on the worker whose
+/// NetworkPolicy admits only `kube-dns` must receive these queries, but no other connection from the master.
 fn forwarded_queries_count_as_those_of_kube_dns(kubectl: &Kubectl, master: &Machine) -> Result<()> {
     kubectl.run_with("apply -f -", STUB_DOMAIN)?;
     let print =

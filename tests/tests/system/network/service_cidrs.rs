@@ -1,4 +1,4 @@
-//! Nodes serve a further ServiceCIDR as they serve the first one. Needs root.
+//! Tests that nodes serve an additional ServiceCIDR in the same way as the first one. Needs root.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reservations, limits on pods and exclusive CPUs, as the kernel shows them. Needs root.
+//! Tests resource reservations, pod limits and exclusive CPUs by reading the kernel's cgroup files. Needs root.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -63,7 +63,7 @@ fn cpus_of(kubectl: &Kubectl, pod: &str) -> Result<Vec<u32>> {
 }
 
 #[test]
-fn pods_get_the_unreserved_resources_and_removed_cgroup_limits_are_restored() -> Result<()> {
+fn pods_cgroup_is_limited_to_unreserved_resources_and_removed_limits_are_restored() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&[
         "--system-reserved=memory=100Mi",
         "--kube-reserved=memory=200Mi",

@@ -1,4 +1,5 @@
-//! Pods get devices from the project's own device plugin and DRA driver, through restarts of these and of the agent. Needs root.
+//! Tests that pods get devices from the test device plugin and the test DRA driver, also across restarts of the plugin, the driver and the
+//! agent. Needs root.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,7 +19,7 @@ const DRIVER: &str = "widgets.example.com";
 const HEALTH: &str =
     "{.status.containerStatuses[0].allocatedResourcesStatus[*].resources[*]['health','message']}";
 
-/// A node, and the driver's folder.
+/// A test node with a device driver, and the temporary folder that holds the driver's data.
 struct Node {
     driver: Option<Process>,
     cluster: Cluster,

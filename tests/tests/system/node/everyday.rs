@@ -1,4 +1,4 @@
-//! Tests everyday kubectl commands on real pods, with every kubectl of the machine. Needs root.
+//! Tests everyday kubectl commands on real pods, with every kubectl binary that is installed on the machine. Needs root.
 
 use std::process::Command;
 use std::time::Duration;
@@ -92,7 +92,7 @@ fn looks(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// `logs -f` shows lines as they come, and ends with the container.
+/// Checks that `kubectl logs -f` shows lines as they are written, and exits when the container ends.
 fn follow(kubectl: &Kubectl) -> Result<()> {
     kubectl.run_with("apply -f -", COUNTER)?;
     kubectl.run("wait --for=condition=Ready pod/counter --timeout=60s")?;
@@ -147,7 +147,8 @@ fn edit(kubectl: &Kubectl) -> Result<()> {
     .with_context(|| replicas)
 }
 
-/// `get -w` reports every step of a scale up and down.
+/// Checks that `kubectl get -w` reports a Deployment's scale-up and scale-down, and that `kubectl rollout` can then follow an update, undo
+/// it and restart the Deployment.
 fn watch(kubectl: &Kubectl) -> Result<()> {
     let mut watch = Background::start(&mut kubectl.command("get deployment hello -w"))?;
     watch.says("READY", WAIT_TIMEOUT)?;

@@ -44,7 +44,8 @@ fn has_status(kubectl: &Kubectl, pod: &str, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn pods_are_evicted_for_their_limits_for_a_critical_pod_and_for_memory() -> Result<()> {
+fn pod_is_evicted_over_its_own_limits_to_admit_a_critical_pod_and_under_memory_pressure()
+-> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

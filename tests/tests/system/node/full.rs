@@ -1,4 +1,5 @@
-//! Tests a node whose pods reference more objects than one connection to a master has streams. Needs root.
+//! Tests a node whose pods reference so many objects that their watches exceed the HTTP/2 stream limit of one connection to a master. Needs
+//! root.
 
 use std::time::Duration;
 
@@ -41,7 +42,8 @@ fn pod_with_objects(pod: usize) -> Vec<Value> {
     items
 }
 
-/// Checks that the node's Lease is renewed, and that the change of an object reaches each pod.
+/// Checks that the node keeps renewing its Lease, and that each pod sees the new content after one of its mounted Secrets is set to
+/// `value`.
 fn node_follows(kubectl: &Kubectl, value: &str) -> Result<()> {
     let renewed =
         || kubectl.run("get lease worker -n kube-node-lease -o jsonpath={.spec.renewTime}");

@@ -1,4 +1,4 @@
-//! A node that is cut off from its master, through a restart of its agent and through a reboot. Needs root.
+//! Tests a node that is cut off from its master, and stays so while its agent restarts and while it reboots. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,8 +12,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// The directory to which the test application writes. The sandbox has a `/var/log` of its own.
 const OUT: &str = "/var/log/site";
 
-/// Waits for a new report that shows that the application has its objects, reaches the database by both names, and cannot reach the port
-/// that the policy denies. Returns the database's row.
+/// Waits until the test application writes a new report. The report must show that the application can read its API objects (including
+/// `greeting` from its ConfigMap), reaches the database by both of its names, and cannot reach the port that the network policy denies.
+/// Returns the row that the application read from the database.
 fn application_works(greeting: &str) -> Result<String> {
     let report = Path::new(OUT).join("app");
     let _ = std::fs::remove_file(&report);

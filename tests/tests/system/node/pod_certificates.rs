@@ -1,4 +1,5 @@
-//! A pod serves TLS with a certificate from its volume, and reads a trust bundle. The test is the signer. Needs root.
+//! Tests that a pod can serve TLS with a certificate from its volume, and can read a trust bundle. The test itself acts as the
+//! certificate's signer. Needs root.
 
 use std::process::Command;
 use std::time::Duration;
@@ -65,7 +66,8 @@ fn publish(kubectl: &Kubectl, ca: &Ca) -> Result<()> {
         .map(drop)
 }
 
-/// A pod that runs the machine's Python, because the example image has no TLS server.
+/// Returns the manifest of a pod that runs a TLS server with a pod certificate. The server runs on the host's Python, because the example
+/// image has no TLS server.
 fn pod(name: &str, key_type: &str) -> String {
     let sources = json!([
         {"podCertificate": {"signerName": SIGNER, "keyType": key_type, "credentialBundlePath": "credentials.pem"}},
@@ -90,7 +92,8 @@ fn open_requests(kubectl: &Kubectl, pod: &str) -> Result<Vec<Value>> {
     Ok(all)
 }
 
-/// Waits for the pod's request, and answers it with a condition and the status that `status` makes.
+/// Waits for the pod's PodCertificateRequest and answers it. The request gets the status that the function `status` returns for it, and a
+/// true condition of the type `condition`.
 fn answer(
     kubectl: &Kubectl,
     pod: &str,
@@ -110,7 +113,8 @@ fn answer(
         .map(drop)
 }
 
-/// Issues a certificate for two hours from the time of the request, which is by the cluster's clock.
+/// Answers the pod's certificate request with a certificate that is valid for two hours from the request's creation time, which comes from
+/// the cluster's clock.
 fn issue(kubectl: &Kubectl, ca: &Ca, common_name: &str) -> Result<()> {
     answer(kubectl, "web", "Issued", |request| {
         let stub = STANDARD.decode(
@@ -159,7 +163,7 @@ fn reads(kubectl: &Kubectl, file: &str, expected: &str) -> Result<()> {
 }
 
 #[test]
-fn a_pod_serves_its_certificate_and_sees_it_renewed() -> Result<()> {
+fn pod_serves_tls_with_its_pod_certificate_and_gets_the_renewed_certificate() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
     let (kubectl, ca) = (cluster.kubectl()?, new_ca("one")?);
     publish(&kubectl, &ca)?;

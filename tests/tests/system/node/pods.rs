@@ -1,4 +1,5 @@
-//! A pod whose containers restart together and whose pod-level resources change; the node's `/logs`. Needs root.
+//! Tests of restarting all containers of a pod together, of resizing pod-level resources, and of the node's `/logs` endpoint. They need
+//! root.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use tests::{Cluster, Kubectl, contains, eventually};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
@@ -18,7 +19,8 @@ fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
 }
 
 #[test]
-fn all_containers_restart_together_and_pod_level_resources_are_resized() -> Result<()> {
+fn restart_all_containers_rule_restarts_the_pod_and_pod_level_resources_can_be_resized()
+-> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let container = |name: &str, script: &str| {

@@ -1,4 +1,4 @@
-//! A gRPC client reads and watches a node's pods at the socket of the pods API. Needs root.
+//! Tests that a gRPC client can read and watch a node's pods through the socket of the pods API. Needs root.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use xebec_proto::pods::{
     EventType, GetPodRequest, ListPodsRequest, WatchPodsEvent, WatchPodsRequest,
 };
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app}, spec: {terminationGracePeriodSeconds: 0, \
     containers: [{name: c, image: 'xebec-example:1', command: [sleep, '3600']}]}}";

@@ -141,7 +141,8 @@ async fn objects(caller: &Caller, address: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn proxies_reach_other_machines_and_forward_no_credentials() -> Result<()> {
+async fn proxy_subresources_reach_other_machines_without_forwarding_the_callers_credentials()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let network = Network::new()?;
     let host = network.host(2)?;
@@ -230,7 +231,7 @@ async fn redirects(caller: &Caller, plain: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn nobody_reaches_the_servers_own_machine_through_the_api() -> Result<()> {
+async fn node_and_pod_proxy_reject_targets_on_the_api_servers_loopback() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let caller = Caller(cluster.client().await?);
     objects(&caller, "192.0.2.1").await?;

@@ -1,4 +1,5 @@
-//! What an operator plugs into the node's containerd: other runtimes, drop-in files, mirrors and credentials. Needs root.
+//! Tests of the ways in which an operator can extend the node's containerd: other runtimes, drop-in files, mirrors and credentials. They
+//! need root.
 
 mod handlers;
 mod registries;

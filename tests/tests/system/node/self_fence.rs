@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};
 
-/// The timeout of this test's waits. A node counts as lost after 50 s without a heartbeat, and the pods that it fences are given up 40 s
-/// later.
+/// The timeout of each wait in this test. A node counts as lost after 50 s without a heartbeat, and the control plane treats the pods of a
+/// self-fencing node as stopped 40 s after that.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// Returns a workload whose pods keep appending their node's name to a file that all nodes share, until they stop.

@@ -1,4 +1,4 @@
-//! A node's settings from flags and a KubeletConfiguration take effect, and can change. Needs root.
+//! Tests that a node's settings from flags and from a KubeletConfiguration take effect, and that they can be changed. Needs root.
 
 use std::time::Duration;
 

@@ -70,7 +70,7 @@ fn path_with_state(folder: &Path, state: &str) -> Result<String> {
     Ok(format!("{}:{}", folder.display(), std::env::var("PATH")?))
 }
 
-/// Starts the server again, and stops it while the system is in that state.
+/// Starts the server again with a fake `systemctl` that reports the system state `state`, waits for its pods, and then stops the server.
 fn stop_while(cluster: &Cluster, folder: &Path, state: &str) -> Result<()> {
     let mut command = Command::new(binary()?);
     command

@@ -1,4 +1,4 @@
-//! Static pods and their mirror pods, with a master and without. Needs root.
+//! Tests static pods and their mirror pods, both while a master is reachable and while none is. Needs root.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -199,10 +199,10 @@ fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a Node that a restore has lost is registered again. The test has no container runtime: the Node is registered anyway, and
-/// reports what is missing.
+/// Checks that an agent registers its Node again after a restore from a snapshot that lacks the Node. The test has no container runtime.
+/// The Node is registered anyway, and reports that the runtime is missing.
 #[test]
-fn a_node_that_a_restore_lost_registers_again() -> Result<()> {
+fn agent_registers_its_node_again_after_a_restore_from_a_snapshot_without_it() -> Result<()> {
     let mut cluster = Cluster::start()?;
     let data_dir = cluster.master.data_dir().to_owned();
     let (snapshot, store) = (data_dir.join("before"), data_dir.join("server/store"));

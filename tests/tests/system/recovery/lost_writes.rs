@@ -1,5 +1,5 @@
-//! Tests two combined faults that lose acknowledged writes: the alarm, the procedure that recovers the writes, and the reset that would
-//! lose them silently.
+//! Tests a combination of two faults that loses acknowledged writes. The tests cover the alarm that reports the loss, the procedure that
+//! recovers the writes, and a reset that would lose them silently.
 
 use std::process::Command;
 

@@ -48,7 +48,8 @@ fn ip(host: &Host, arguments: &str) -> Result<()> {
 }
 
 #[test]
-fn master_without_a_quorum_reports_it_through_every_interface() -> Result<()> {
+fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_status() -> Result<()>
+{
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -106,7 +107,8 @@ fn master_without_a_quorum_reports_it_through_every_interface() -> Result<()> {
 }
 
 #[test]
-fn first_master_reports_its_lost_store_and_creates_no_second_cluster() -> Result<()> {
+fn first_master_that_lost_its_store_reports_an_error_instead_of_creating_a_new_cluster()
+-> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -146,7 +148,8 @@ fn first_master_with_a_virtual_ip_waits_for_the_link_carrier() -> Result<()> {
 }
 
 #[test]
-fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Result<()> {
+fn master_waits_for_its_ip_address_and_disks_at_startup_and_adapts_to_a_new_address() -> Result<()>
+{
     let network = Network::new()?;
     let host = network.host(11)?;
     let [a, b, c, _] = host.address.octets();

@@ -32,7 +32,7 @@ fn sh(machine: &Machine, script: &str) -> Result<String> {
     run(machine.host.command("sh").args(["-ec", script]), "")?.ok()
 }
 
-/// The ids of the machine's DNS processes.
+/// Returns the process IDs of the machine's cluster DNS processes.
 fn dns_processes(machine: &Machine) -> Result<Vec<String>> {
     let agent = machine.data_dir().canonicalize()?.join("agent");
     let line = format!("^xebec-dns cluster-dns --agent-dir={} ", agent.display());
@@ -68,7 +68,7 @@ fn lookups_go_on(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
-fn dns_survives_the_agent_and_the_network_recovers_without_a_master() -> Result<()> {
+fn node_keeps_dns_without_its_agent_and_restores_its_network_without_a_master() -> Result<()> {
     let network = Network::new()?;
     let first = network.host(10)?;
     let server = format!("--server=https://{}:6443", first.address);

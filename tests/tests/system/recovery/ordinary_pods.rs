@@ -133,8 +133,8 @@ fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()>
 }
 
 #[test]
-fn pods_as_helm_charts_write_them_start_or_are_rejected_with_the_kubernetes_message() -> Result<()>
-{
+fn typical_helm_chart_pods_start_or_are_rejected_with_the_same_message_as_in_kubernetes()
+-> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     let flags = [format!("--advertise-address={}", host.address)];

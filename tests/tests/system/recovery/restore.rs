@@ -1,4 +1,4 @@
-//! Restore and reset under running nodes and masters, and the manual's procedures for local volumes.
+//! Tests a restore and a reset of the cluster while its nodes and masters are running, and the manual's procedures for local volumes.
 
 use std::path::Path;
 use std::process::Command;
@@ -150,7 +150,8 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     write(&third.kubectl()?, "at-last").map(drop)
 }
 
-/// Runs the procedures of `docs/volumes.md` on a node, whose process stands in for its service.
+/// Runs the procedures of `docs/volumes.md` on a test node. The node's process takes the place of the installed service that the procedures
+/// refer to.
 struct Volumes {
     node: Machine,
     kubectl: Kubectl,
@@ -193,7 +194,8 @@ impl Volumes {
 }
 
 #[test]
-fn a_running_node_follows_restores_and_its_volumes_are_found_again() -> Result<()> {
+fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found_again()
+-> Result<()> {
     let network = Network::new()?;
     let mut master = master(network.host(11)?, "master-1", &[])?;
     let flags = [

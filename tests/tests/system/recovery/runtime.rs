@@ -1,4 +1,4 @@
-//! The container runtime is killed or replaced, and its disk loses power.
+//! Tests that a node recovers when its container runtime is killed or replaced, or when the runtime's disk loses power.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -10,7 +10,8 @@ use tests::{Kubectl, Machine, Network, binary, eventually, ready_nodes, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A master with a node. It finds a copy of containerd first on its path, and reads its environment from the file `env` beside that copy.
+/// A test machine that runs a master with a node. A copy of containerd comes first in its `PATH`, and it reads environment variables from
+/// the file `env` in the same directory as that copy.
 struct Node {
     machine: Machine,
     kubectl: Kubectl,
@@ -91,7 +92,7 @@ impl Node {
         Ok(found.file_name().to_string_lossy().into_owned())
     }
 
-    /// Waits until another containerd runs after `change`, and returns its environment.
+    /// Applies `change`, and waits until a new containerd process has replaced the old one. Returns the new process's environment.
     fn replaces_containerd(
         &mut self,
         change: impl FnOnce(&mut Node) -> Result<()>,
@@ -170,10 +171,10 @@ fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
     })
 }
 
-/// Checks that a power cut leaves no damaged image and no lease. The test damages the files as a power cut would that comes before the
-/// agent has synced the disk.
+/// Checks that a power cut leaves no damaged image and no leaked IP address lease. The test truncates files to simulate a power cut that
+/// comes before the agent has synced them to disk.
 #[test]
-fn a_power_cut_leaves_no_damaged_image_and_no_lease() -> Result<()> {
+fn power_cut_leaves_no_damaged_image_and_no_leaked_containerd_lease() -> Result<()> {
     let mut node = Node::start()?;
     node.run_pods(&["first"])?;
     node.machine.kill()?;

@@ -1,4 +1,4 @@
-//! Two faults at once, on the testbed.
+//! Tests a cluster into which the testbed injects two faults at the same time.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const CONFIG_MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kept}";
 
 #[test]
-fn majority_with_a_slow_disk_accepts_a_write_that_reaches_a_partitioned_master_later() -> Result<()>
-{
+fn write_succeeds_despite_a_partition_and_a_slow_disk_and_later_reaches_the_isolated_master()
+-> Result<()> {
     let mut testbed = Testbed::start(&Plan::new(3, 0))?;
     let partitioned = testbed.machines[0].kubectl()?;
     let majority = testbed.machines[1].kubectl()?;

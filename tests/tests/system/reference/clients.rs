@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Response {
     Served,
-    /// The request was served by the pod on this machine, with which the client must stay.
+    /// The request was served by the pod on the named machine. The client's later requests must be served by the same pod.
     ServedOn(String),
     /// Data that had been acknowledged is missing.
     Lost(String),
@@ -31,13 +31,14 @@ enum Response {
 
 type Request = Box<dyn FnMut() -> Result<Response> + Send>;
 
-/// A record of the responses and incidents that one client has seen. Pure.
+/// A record of the responses and incidents that one client has seen. It does no I/O.
 struct Record {
     name: String,
     depends_on: Vec<Part>,
     server: Option<String>,
-    /// The servers that the client has left during this step. As with kube-proxy, the conntrack entry of a connection that failed
-    /// there stays for two minutes, and catches a new connection from the same port.
+    /// The servers that the client has stopped using during this step of the test. The client may still reach them: as with kube-proxy, the
+    /// conntrack entry of a failed connection stays for two minutes, and sends a new connection from the same source port to the same
+    /// server.
     former_servers: Vec<String>,
     /// When the last successful request began.
     served_at: Option<Instant>,
@@ -155,7 +156,7 @@ impl Clients {
         self.running.push((record, thread));
     }
 
-    /// Waits until each client is served in a request that begins after this call.
+    /// Waits until every client has completed a successful request that began after this call.
     pub fn wait_until_served(&self) -> Result<()> {
         let now = Some(Instant::now());
         eventually("all clients are served", TIMEOUT, || {
@@ -188,7 +189,7 @@ impl Drop for Clients {
 }
 
 #[test]
-fn client_incident_depends_on_the_servers_it_used_and_data_loss_is_never_explained() {
+fn client_failure_is_attributed_to_the_servers_it_used_but_data_loss_to_nothing() {
     let mut record = Record::new("client", &[Part::Network]);
     let on = |name: &str| Ok(Response::ServedOn(name.to_owned()));
     let (failed, lost) = (anyhow::anyhow!("reset"), Response::Lost("a row".to_owned()));

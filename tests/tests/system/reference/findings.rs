@@ -1,18 +1,19 @@
-//! Decides which incidents a step explains. Pure.
+//! Decides which of the incidents observed in the reference cluster are explained by a test step, because they depend on a part of the
+//! cluster that the step interrupts. It does no I/O.
 
 use std::collections::BTreeMap;
 
 /// A part of the reference cluster that a step can interrupt, and that a client, a pod or a node depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A machine with its containers. The restart of its `xebec` process does not interrupt it.
+    /// The machine with this name, including its containers. A restart of its `xebec` process does not count as interrupting it.
     Machine(String),
     Namespace(String),
-    /// The connections to the masters' virtual IP.
+    /// The API connections that clients have to the masters' virtual IP.
     Api,
-    /// The packets between clients and pods.
+    /// The network path between clients and pods.
     Network,
-    /// Session affinity, and the holders of pool addresses.
+    /// The state that ties clients to a destination: session affinity, and which nodes hold the addresses of the load balancer pool.
     Sessions,
 }
 
@@ -31,11 +32,12 @@ impl Part {
 pub struct Incident {
     pub subject: String,
     pub what: String,
-    /// The parts whose interruption explains this incident. Nothing explains lost data.
+    /// The parts of the system whose interruption would explain this incident. No interruption is accepted as an explanation for lost data.
     pub depends_on: Vec<Part>,
 }
 
-/// One line for each subject that has unexplained incidents, with the first of them.
+/// Returns one report line for each subject that had incidents which none of the `interrupted` parts explains. The line shows the first
+/// such incident.
 pub fn unexplained(incidents: &[Incident], interrupted: &[Part]) -> Vec<String> {
     let mut subjects = BTreeMap::<&str, Vec<&str>>::new();
     for incident in incidents {
@@ -51,7 +53,7 @@ pub fn unexplained(incidents: &[Incident], interrupted: &[Part]) -> Vec<String> 
     lines.collect()
 }
 
-/// Returns the errors and panics in the log of a machine that this version of Xebec has written.
+/// Returns the error and panic lines in a machine's log, but only those that were written while it ran Xebec `version`.
 pub fn errors<'a>(log: &'a str, version: &str) -> Vec<&'a str> {
     let mut is_that_version = false;
     let lines = log.lines().filter(|line| {
@@ -65,7 +67,7 @@ pub fn errors<'a>(log: &'a str, version: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn a_step_explains_only_the_incidents_that_depend_on_what_it_interrupts() {
+fn test_step_explains_only_incidents_that_depend_on_the_parts_it_interrupts() {
     let incident = |subject: &str, what: &str, depends_on: &[Part]| Incident {
         subject: subject.to_owned(),
         what: what.to_owned(),

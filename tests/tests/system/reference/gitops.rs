@@ -35,7 +35,8 @@ impl Repository {
         Ok(repository)
     }
 
-    /// Commits a new page, and waits until the shop serves it.
+    /// Commits a new `revision` of the test application's web page to the Git repository, and waits until Argo CD has deployed it and the
+    /// application `shop` serves it.
     pub fn deploy(&self, site: &Site, revision: u32) -> Result<()> {
         self.commit(revision)?;
         eventually("Argo CD deploys the commit", TIMEOUT, || {

@@ -1,4 +1,5 @@
-//! Prometheus with Xebec's alerts, Alertmanager and node-exporter, all queried through the API's proxy.
+//! The reference cluster's monitoring: Prometheus with Xebec's alerts, Alertmanager and node-exporter. The tests query all of them through
+//! the API server's proxy.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use super::state::items;
 const TARGETS: usize = 4 * MASTERS.len() + 4 * MACHINES.len();
 /// The alert that always fires, and so shows that alerts reach Alertmanager.
 const WATCHDOG: &str = "Watchdog";
-/// An alert that is expected to fire, because the steps change the leader more often than it allows.
+/// An alert that is expected to fire, because the test's steps change the leader more often than the alert's threshold allows.
 const EXPECTED: &str = "XebecFrequentLeaderChanges";
 
 pub fn install(site: &Site) -> Result<()> {

@@ -15,7 +15,7 @@ pub const DATABASE_NODE: &str = MASTERS[1];
 
 pub struct Programs {
     repository: Repository,
-    /// The number of changes that have been deployed.
+    /// The number of changes that the test has deployed through Argo CD and Helm so far.
     revision: u32,
 }
 
@@ -52,7 +52,7 @@ impl Programs {
     }
 }
 
-/// The archives that a machine's node imports.
+/// Returns the paths of the image archives that the node on `machine` imports.
 pub fn images(machine: &str, settings: &Settings) -> Result<Vec<PathBuf>> {
     let mut names = vec!["reference/socat", "reference/node-exporter"];
     match machine {

@@ -1,4 +1,5 @@
-//! The short form of the reference cluster: one master, and a full node whose pods notice no restart or crash.
+//! The short variant of the reference cluster test, with one master and one node that is full of pods. It checks that the pods are not
+//! disrupted when Xebec restarts or crashes.
 
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, binary, eventually, output, ready_nodes, token};

@@ -15,7 +15,7 @@ use super::findings::{Incident, errors};
 use super::{Settings, TIMEOUT, programs};
 
 pub const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
-/// The only node without a taint.
+/// The name of the test cluster's only node without a taint.
 pub const WORKER: &str = "worker";
 pub const FULL: &str = "full";
 pub const MACHINES: [&str; 5] = [MASTERS[0], MASTERS[1], MASTERS[2], WORKER, FULL];
@@ -187,7 +187,8 @@ impl Site {
     }
 }
 
-/// Gives a machine the first binary, its images, a resolver, and a file for the log.
+/// Prepares a machine for installation. It copies the Xebec binary that is installed first, the container images and `/etc/resolv.conf` to
+/// the machine, and directs the service's output to a log file.
 fn prepare(machine: &FreshMachine, name: &str, settings: &Settings) -> Result<()> {
     fs::copy(settings.first(), machine.path("/root/xebec"))?;
     fs::copy("/etc/resolv.conf", machine.path("/etc/resolv.conf"))?;

@@ -10,7 +10,7 @@ use super::findings::{Incident, Part};
 
 #[derive(Debug)]
 pub struct State {
-    /// The time since which each node has been Ready.
+    /// For each node, by name, the time at which it last became Ready.
     nodes: BTreeMap<String, String>,
     pods: BTreeMap<String, Pod>,
 }
@@ -159,7 +159,8 @@ mod tests {
     }
 
     #[test]
-    fn restarts_and_short_losses_of_readiness_are_incidents_of_their_machine() -> Result<()> {
+    fn container_restarts_and_brief_unreadiness_count_as_incidents_of_the_pods_machine()
+    -> Result<()> {
         let names = ["same", "gone", "restarted", "unready"];
         let before = State::of(
             &json!([object("n", "1", "", 0)]),

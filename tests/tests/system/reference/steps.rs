@@ -45,8 +45,8 @@ pub fn upgrades() -> Vec<Step> {
     ]
 }
 
-/// Returns the steps that run only once, apart from the upgrades. They follow the upgrades, because 0.4 works with neither the firewall nor
-/// a full node.
+/// Returns the test steps, other than the upgrades, that run only once. They run after the upgrades, because Xebec 0.4 works neither with
+/// the firewall enabled nor with a node that is filled with pods.
 pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.

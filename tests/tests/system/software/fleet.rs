@@ -1,4 +1,4 @@
-//! The operator of fleets, which registers itself: `tests/src/bin/fleet-operator`.
+//! Tests an example operator for the custom resource `Fleet`, which installs its own CRD. Its source is in `tests/src/bin/fleet-operator`.
 
 use anyhow::{Result, ensure};
 use tests::{Kubectl, contains, eventually};

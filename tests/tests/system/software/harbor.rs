@@ -37,7 +37,7 @@ fn free(kubectl: &Kubectl, harbor: &str, berths: &str) -> Result<()> {
     })
 }
 
-/// Installs the chart, and checks the CRD, the hooks before and after, the webhook, and the operator.
+/// Installs the chart, and checks that its CRD, its pre-install and post-install hooks, its webhook and its operator work.
 pub fn works(kubectl: &Kubectl) -> Result<()> {
     let packages = python_clients("kopf")?;
     let values = format!("python={},packages={}", programs()?.0, packages.display());

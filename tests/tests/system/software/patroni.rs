@@ -1,4 +1,4 @@
-//! PostgreSQL under Patroni, whose store is the Kubernetes API.
+//! Tests PostgreSQL managed by Patroni, which keeps its cluster state in the Kubernetes API.
 
 use anyhow::{Result, ensure};
 use tests::{Kubectl, eventually, python_clients};
@@ -17,7 +17,7 @@ fn ask(kubectl: &Kubectl, pod: &str, statement: &str) -> Result<String> {
     Ok(response.trim().to_owned())
 }
 
-/// The pod that leads, as Patroni labels it.
+/// Returns the name of the pod that Patroni has labelled as the primary.
 fn leader(kubectl: &Kubectl) -> Result<String> {
     let leading = "get pods -l cluster-name=sql,role=primary -o jsonpath={.items[*].metadata.name}";
     let name = kubectl.run(leading)?;

@@ -10,7 +10,7 @@ use super::{WAIT_TIMEOUT, programs};
 
 const PROMETHEUS: &str = include_str!("prometheus.yaml");
 
-/// Typical dashboard queries, and one query that has no result if a series is duplicated.
+/// Typical dashboard queries, and one query that returns a result only if Prometheus has scraped no duplicate series.
 const QUERIES: [&str; 7] = [
     "rate(apiserver_request_total{job=\"apiserver\"}[30s])",
     "kubelet_running_pods{job=\"nodes\"}",

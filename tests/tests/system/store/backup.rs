@@ -74,7 +74,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn saved_backup_is_served_again_by_a_new_cluster() -> Result<()> {
+fn cluster_restored_from_a_saved_snapshot_serves_the_saved_data() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let store = Store::start(&dir.path().join("old"), &[])?;
     for n in 0..20 {

@@ -1,5 +1,5 @@
-//! Clients that others wrote for etcd, unchanged, against `xebec store`: the Rust crate `etcd-client`, Python's `etcd3`, and
-//! Patroni's client of etcd, which speaks to the JSON gateway. `scripts/setup-tests.sh` installs Python's.
+//! Tests unmodified third-party etcd clients against `xebec store`: the Rust crate `etcd-client`, Python's `etcd3`, and Patroni's etcd
+//! client, which uses the JSON gateway. `scripts/setup-tests.sh` installs the Python clients.
 
 mod rust;
 

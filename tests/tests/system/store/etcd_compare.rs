@@ -1,8 +1,8 @@
 //! Sends the same calls to etcd 3.4, etcd 3.5 and `xebec store`, and compares the responses field by field and error by error.
 //!
-//! A case is one function and one row in its file's list under `cases/`. Every difference must be listed, with a reason, in
-//! `docs/datastore/etcd-differences.md`. A listed difference that no longer exists fails too, and so does any response for it other than
-//! the one in `responses/`.
+//! Each case is a function in a file under `cases/`, with a row in that file's list of cases. Every difference must be listed, with a
+//! reason, in `docs/datastore/etcd-differences.md`. The test also fails if a listed difference no longer exists, or if the response for it
+//! differs from the one recorded in `responses/`.
 
 mod cases;
 mod differences;
@@ -34,7 +34,7 @@ const FLAGS: &[&str] = &[
 /// How long a case may take on a busy machine.
 const CASE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The marker of the last line in the trace of a case that did not run to completion.
+/// The text that marks the last line in the recorded responses of a test case that did not run to completion.
 const ENDED: &str = "the case ended";
 
 /// Runs a case against the store at `port`, and returns the trace of its responses.
@@ -53,7 +53,8 @@ async fn trace(case: &Case, port: u16) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The trace of `xebec store` in a case, and the first difference from each etcd that responded differently.
+/// The result of one comparison test case: the recorded responses of `xebec store`, and the first difference for each etcd program that
+/// responded differently.
 struct Compared {
     ours: Vec<String>,
     different: Vec<(Program, String)>,

@@ -1,4 +1,4 @@
-//! A store that is restored from etcd's own snapshot responds as that etcd does.
+//! Tests that a store that is restored from a snapshot saved by etcd gives the same responses as that etcd.
 
 use std::process::Command;
 
@@ -10,7 +10,8 @@ fn xebec(line: &str) -> Result<String> {
     run(Command::new(binary()?).args(line.split(' ')), "")?.ok()
 }
 
-/// Reads the keys and the revision at `revision`, or returns `None` if the read fails.
+/// Reads the keys as of `revision` with etcdctl. Returns the response's key-value pairs and the revision in its header, or `None` if the
+/// read fails.
 fn read(etcdctl: &Etcdctl, revision: i64) -> Result<Option<[Value; 2]>> {
     let printed = etcdctl.run(&format!("get --from-key a --rev={revision} -w json"), "")?;
     let response = serde_json::from_str::<Value>(&printed.stdout).ok();

@@ -1,5 +1,5 @@
-//! Tests every subcommand of etcdctl 3.4 and 3.5 against `xebec store`, except auth, which must report that it is not there. `check` and
-//! alarms are in `etcdctl_load.rs`, and membership changes in `etcdctl_members.rs`.
+//! Tests every subcommand of etcdctl 3.4 and 3.5 against `xebec store`. Of the auth commands, it only tests that `auth enable` fails
+//! without a root user. `check` and alarms are tested in `etcdctl_load.rs`, and membership changes in `etcdctl_members.rs`.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};

@@ -10,7 +10,8 @@ use tests::{Background, StoreCluster, binary, eventually, run};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// A lock and an election are held through a surviving member while the leader dies, and then pass on in order.
+/// Checks that a lock and an election that clients hold through a surviving member stay held when the Raft leader dies, and afterwards pass
+/// to the next waiters in order.
 #[test]
 fn locks_and_elections_survive_the_loss_of_the_raft_leader() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;
@@ -102,7 +103,8 @@ fn drop_processes(
     then(cluster)
 }
 
-/// etcdctl inspects and compares the members, moves the leader, and measures the cluster as a whole.
+/// Checks that etcdctl's cluster-wide commands work: inspecting and comparing the members, moving the leader, and measuring the cluster as
+/// a whole.
 #[test]
 fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
     let cluster = StoreCluster::found(&["--corrupt-check-time=1s"])?;

@@ -7,8 +7,8 @@ use tests::{Etcdctl, Program, StoreProcess, contains};
 /// The names of the measures that `etcdctl check perf` checks.
 const MEASURES: [&str; 3] = ["Throughput", "Slowest request", "Stddev"];
 
-/// Returns the lines of the measures that failed. A measure fails if its line lacks PASS, because etcdctl writes FAIL only for some of
-/// them. A failed request is an error.
+/// Returns the lines of the `etcdctl check perf` output `printed` that report a failed check. A check has failed if its line lacks PASS,
+/// because etcdctl writes FAIL only for some checks. Returns an error if etcdctl reports failed requests.
 pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
     ensure!(!printed.contains("too many errors"), "{printed}");
     let mut failed = Vec::new();
@@ -23,7 +23,7 @@ pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn every_failed_measure_in_check_perf_output_is_detected() -> Result<()> {
+fn every_failed_check_in_the_output_of_etcdctl_check_perf_is_detected() -> Result<()> {
     let lines = [
         (
             "PASS: Throughput is 150 writes/s",
@@ -75,7 +75,8 @@ fn noise(seed: u64, bytes: usize) -> String {
     (0..bytes).map(|_| letter()).collect()
 }
 
-/// A quota is used up, the alarm is listed, space is freed as etcd's documentation says, the alarm is disarmed.
+/// Fills the store's quota and checks that the NOSPACE alarm is listed. Then frees space as etcd's documentation describes, and disarms the
+/// alarm.
 #[test]
 fn full_store_raises_an_alarm_that_can_be_disarmed_after_freeing_space() -> Result<()> {
     const FULL: &str = "database space exceeded";

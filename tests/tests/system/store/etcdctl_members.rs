@@ -1,4 +1,5 @@
-//! Tests membership changes by etcdctl 3.4 and 3.5 on three members of `xebec store`, and how they handle its snapshots.
+//! Tests etcdctl 3.4 and 3.5 against a three-member cluster of `xebec store`: their membership commands, and how they handle the store's
+//! snapshots.
 
 use std::path::Path;
 use std::process::Command;
@@ -84,7 +85,7 @@ fn cluster_id_of(ctl: &Etcdctl, peer: &str) -> Result<String> {
     Ok(id.context("it is listed")?.to_owned())
 }
 
-/// Starts a member that was added with the flags that etcdctl printed.
+/// Starts the newly added member with index `at`. `added` is the output of `etcdctl member add`, from which the member's flags are taken.
 fn start(cluster: &mut StoreCluster, at: usize, added: &str) -> Result<()> {
     let printed = added
         .lines()
@@ -160,10 +161,10 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
     cluster.await_response(&[0, 1, 2])
 }
 
-/// This is a listed difference: etcdctl reads only etcd's own database files. It rejects Xebec's snapshots and leaves nothing behind, and
-/// `xebec snapshot` accepts them.
+/// Checks a documented difference from etcd: etcdctl can read only etcd's own database files. It rejects Xebec's snapshots without leaving
+/// files behind, whereas `xebec snapshot` accepts them.
 #[test]
-fn snapshots_are_read_by_xebec_and_rejected_by_etcdctl() -> Result<()> {
+fn xebec_reads_its_own_snapshots_but_etcdctl_cannot_inspect_or_restore_them() -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
     for (number, ctl) in Etcdctl::all(&store)?.iter().enumerate() {
         ctl.ok("put kept yes")?;

@@ -1,4 +1,5 @@
-//! `xebec store` started as etcd is: with kubeadm's arguments, by variables alone, by etcd's configuration file.
+//! Tests that `xebec store` can be started in the same ways as etcd: with kubeadm's arguments, with environment variables alone, or with
+//! etcd's configuration file.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,7 @@ use tests::{
     free_port, run,
 };
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the command for a store with these arguments, and with no environment variables other than `variables`.
@@ -218,7 +219,7 @@ no-flag-of-anything: 1
 }
 
 #[test]
-fn store_starts_with_etcds_configuration_file() -> Result<()> {
+fn store_starts_with_the_settings_of_an_etcd_configuration_file() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
     let client = format!("https://127.0.0.1:{}", free_port()?);
@@ -317,8 +318,8 @@ fn every_etcd_flag_is_accepted_with_its_default_value() -> Result<()> {
     Ok(())
 }
 
-/// Checks that the store exits at once and says what is wrong. If it accepted the value, it would still exit, because it cannot listen on
-/// the address that the test gives it.
+/// Checks that the store, started with `arguments` and the environment `variables`, exits at once with an error that contains each of
+/// `expect`. The store is also given an address on which it cannot listen, so that it exits even if it wrongly accepts the input.
 fn refuses(arguments: &[&str], variables: &[(&str, String)], expect: &[&str]) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut all = vec!["--listen-client-urls=http://192.0.2.1:1".to_owned()];

@@ -25,7 +25,7 @@ fn page(port: u16) -> Result<String> {
     Ok(body.to_owned())
 }
 
-/// Name and value of each series.
+/// Returns the name and value of each series on a metrics page.
 fn series(page: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = page.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.rsplit_once(' '))

@@ -16,7 +16,7 @@ const CHEAP: &str = "--bcrypt-cost=4";
 /// etcdctl's timeout flags for a busy machine.
 const TIMEOUTS: &str = "--command-timeout=30s --dial-timeout=30s";
 
-/// Waits until etcdctl prints one of the texts, which `|` separates, as its result or as its error.
+/// Runs etcdctl repeatedly until its output or its error contains one of the texts in `expect`, which are separated by `|`.
 fn says(ctl: &Etcdctl, arguments: &str, expect: &str) -> Result<()> {
     eventually(arguments, WAIT_TIMEOUT, || {
         let output = ctl.run(&format!("{TIMEOUTS} {arguments}"), "")?;

@@ -1,4 +1,4 @@
-//! The folder of `xebec envtest`, started as controller-runtime's envtest starts it.
+//! Tests the binaries in the folder that `xebec envtest` creates, by starting them as controller-runtime's envtest does.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `xebec run` without root: its command, and simulated nodes.
+//! Tests `xebec run` without root: how it runs the given command, and its simulated nodes.
 
 use std::process::Command;
 

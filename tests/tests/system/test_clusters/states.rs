@@ -1,4 +1,4 @@
-//! `xebec run --from`: saved states, and snapshots of a real cluster.
+//! Tests `xebec run --from`, which starts a test cluster from a saved state or from a snapshot of a real cluster.
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,7 +14,8 @@ const FORMAT_1: &str = r#"{"xebecState":1,"keys":1,"cluster":{"revision":9,"sett
 {"key":"/registry/configmaps/default/old","revision":7,"value":"{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",\"metadata\":{\"name\":\"old\",\"namespace\":\"default\",\"uid\":\"1\"},\"data\":{\"a\":\"b\"}}"}
 "#;
 
-/// A manifest with an object for every way in which an API server can be made to call `HOST:PORT`.
+/// A manifest with one object for each way in which an API server can be configured to call out to an address. The address is the
+/// placeholder `HOST:PORT`.
 const OF_THE_ORIGINAL: &str = "---
 {apiVersion: v1, kind: Secret, metadata: {name: password}, data: {a: Yg==}}
 ---
@@ -34,7 +35,7 @@ const WEBHOOK: &str = "---
  name: policy.example.com, sideEffects: None, admissionReviewVersions: [v1], clientConfig: {url: 'https://HOST:PORT'},
  rules: [{apiGroups: [''], apiVersions: [v1], operations: ['*'], resources: [configmaps]}]}]}
 ";
-/// The sandbox's own address.
+/// An address, other than loopback, of the sandbox in which the tests run. The tests listen on it and put it into their manifests.
 pub(super) const HOST: &str = "198.19.255.2";
 
 #[test]

@@ -1,4 +1,4 @@
-//! bash completes names of the cluster with the script of `xebec completion`.
+//! Tests that the bash script from `xebec completion` completes names from the cluster.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Failures that a new user meets, each with its message. The advice follows the cause, and no message has debug text.
+//! Tests the error messages for failures that a new user is likely to meet. Each message must name the cause and then give advice, and must
+//! contain no debug text.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};

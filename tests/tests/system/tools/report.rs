@@ -1,4 +1,5 @@
-//! Tests `xebec report` with a marker in every place that can hold a secret, and with failures that quote those secrets.
+//! Tests that `xebec report` leaks no secrets. The tests put a marker text in every place that can hold a secret, and cause failures whose
+//! messages quote those secrets.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use tests::{Cluster, contains, eventually};
 use super::Workstation;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
-/// The prefix of every secret in the test. No pattern for credentials matches it.
+/// The prefix of every secret value in this test, by which a leaked secret is recognized. None of the report's redaction patterns for
+/// credentials matches it.
 const MARKER: &str = "bison";
 const DROP_IN: &str = "
 # bison-comment

@@ -38,7 +38,7 @@ fn unpacked(name: &str) -> Result<Vec<u8>> {
 }
 
 #[test]
-fn master_data_of_0_1_opens_completely_and_keeps_working() -> Result<()> {
+fn master_data_written_by_version_0_1_opens_with_all_objects_and_keeps_working() -> Result<()> {
     let cluster = Cluster::from_archive(&file("3386ab4/server-data.tar.xz"))?;
     let kubectl = cluster.kubectl()?;
     everything_is_there(&kubectl, "3386ab4")?;
@@ -52,14 +52,17 @@ fn master_data_and_snapshot_of_0_2_open_completely_and_keep_working() -> Result<
 }
 
 #[test]
-fn master_data_and_snapshot_of_0_3_open_completely_and_keep_working() -> Result<()> {
+fn master_data_and_snapshot_written_by_version_0_3_are_fully_readable_and_keep_working()
+-> Result<()> {
     opens_with_its_snapshot("118910e", |_| Ok(()))
 }
 
-/// Checks that a master's data and snapshot from version 0.4 open completely, with their journal. The data has a value in a blob file, and
-/// the deletion of a Secret in its journal. A journal drops nothing in the first hour.
+/// Checks that a master's data and snapshot from version 0.4 open completely, including their change journal. The data has a value in a
+/// blob file, and its journal has the deletion of a Secret. That entry is still there, because a journal drops no entries in the first
+/// hour.
 #[test]
-fn master_data_and_snapshot_of_0_4_open_completely_with_their_journal() -> Result<()> {
+fn master_data_and_snapshot_written_by_version_0_4_are_readable_with_their_undo_journal()
+-> Result<()> {
     opens_with_its_snapshot("6a710e88", |kubectl| {
         xebec(
             kubectl.kubeconfig(),

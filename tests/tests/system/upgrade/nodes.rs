@@ -97,7 +97,8 @@ fn nodes_of_the_last_release_keep_running_through_an_upgrade_and_a_rollback() ->
     goes_on(&kubectl, &before)
 }
 
-/// Checks that everything responds again, and that no container was restarted or replaced.
+/// Checks that all test pods respond again and that all nodes are Ready. Also checks that no container was restarted or replaced, by
+/// comparing the list of containers with `before`.
 fn goes_on(kubectl: &Kubectl, before: &str) -> Result<()> {
     eventually("every pod answers again", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -l app=web -o name")?;
@@ -155,7 +156,7 @@ spec:
 
 /// Checks that pods get their volumes after an upgrade from the first release, which bound pods to nodes but gave their claims no volumes.
 #[test]
-fn pods_that_the_first_release_left_without_volumes_get_them() -> Result<()> {
+fn pods_that_waited_for_volumes_under_the_first_release_get_them_after_the_upgrade() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(RELEASES[0], &directory)? else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Masters of different versions: what they may write, and which steps are refused.
+//! Tests clusters whose masters run different versions of Xebec: what the masters may write, and which version changes are rejected.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,7 +24,7 @@ const CREATE: &str = "create --raw /apis/example.com/v1/widgets -f -";
 const WIDGET: &str =
     r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w"}}"#;
 
-/// Three masters of the first release, and a kubectl for the first of them.
+/// Starts three masters with `old`, the binary of the first release. Returns a kubectl for the first master, and the three machines.
 fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>)> {
     let start = |last, name, flags: &[String]| {
         Machine::start_program(old.to_owned(), network.host(last)?, "server", name, flags)

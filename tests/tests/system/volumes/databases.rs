@@ -1,5 +1,5 @@
-//! A StatefulSet of three PostgreSQL servers with claims, on a new cluster of three masters that run pods: whatever happens to
-//! containers, masters and nodes, every server keeps its rows. Needs root.
+//! Tests a StatefulSet of three PostgreSQL servers with claims, on a new cluster of three masters that run pods. Every server must keep its
+//! rows through faults of containers, masters and nodes. Needs root.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -109,7 +109,7 @@ pub(super) fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<St
     Ok(response.trim().to_owned())
 }
 
-/// A field of a server's pod.
+/// Returns the field at the JSONPath `path` of the database pod named `server`.
 fn field(kubectl: &Kubectl, server: &str, path: &str) -> Result<String> {
     kubectl.run(&format!("get pod {server} -o jsonpath={{{path}}}"))
 }
@@ -169,7 +169,8 @@ pub(super) fn leader(cluster: &Cluster) -> Result<usize> {
     MASTERS.iter().position(leads).context("nobody leads")
 }
 
-/// Kills the leading master together with its agent. Its PostgreSQL server keeps running meanwhile, and is the same one afterwards.
+/// Kills the leading master together with its agent, and starts it again. Checks that the PostgreSQL server on that machine keeps running
+/// meanwhile, and that its container is not restarted.
 fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
     let leader = leader(cluster)?;
     let other = cluster.kubectls[(leader + 1) % 3].clone();
@@ -214,7 +215,8 @@ fn restart_a_node(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// Drains a node. Its PostgreSQL server waits for that node, because its volume is there.
+/// Drains the node of one PostgreSQL server, and checks that the server's pod stays unschedulable until the node is uncordoned, because its
+/// volume is on that node.
 fn drain_a_node(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let server = SERVERS[2];

@@ -1,5 +1,5 @@
-//! Details of a node that programs rely on: modes and paths in volumes, the kubelet's directory after a change-over, compressed image
-//! archives, and allocatable storage. Needs root.
+//! Tests details of a node that programs rely on: file modes and paths in volumes, the kubelet's directory after Xebec has replaced a
+//! kubelet, compressed image archives, and allocatable storage. Needs root.
 
 use std::process::Command;
 use std::time::Duration;

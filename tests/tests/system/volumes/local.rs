@@ -1,5 +1,5 @@
-//! Tests local volumes on a new cluster with nothing installed: a full volume affects only its own pod, grows while it is in use, and is
-//! deleted with its claim. It also has the short form of `chaos run --level nodes`. Needs root.
+//! Tests local volumes on a new cluster with nothing installed: a volume that is full affects only its own pod, and a volume can grow while
+//! it is in use and is deleted with its claim. This file also has a short run of `chaos run --level nodes`. Needs root.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -98,7 +98,7 @@ fn full(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the volume expands in the same container, without a new mount.
+/// Checks that the volume can be expanded while its container keeps running, without being mounted again.
 fn grows(kubectl: &Kubectl) -> Result<()> {
     let start = Instant::now();
     let patch = r#"{"spec":{"resources":{"requests":{"storage":"512Mi"}}}}"#;

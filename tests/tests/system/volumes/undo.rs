@@ -1,4 +1,5 @@
-//! `xebec undo` brings back a deleted namespace with the data of its volumes, and says beforehand where that data is. Needs root.
+//! Tests that `xebec undo` restores a deleted namespace with the data of its volumes, and that it first reports where that data is. Needs
+//! root.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

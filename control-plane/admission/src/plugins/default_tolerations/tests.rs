@@ -1,4 +1,5 @@
-//! The configured tolerations for lost nodes are added to pods, through the table of plugins.
+//! Tests that pods get the configured default tolerations for not-ready and unreachable nodes. The plugin is taken from the table of
+//! admission plugins.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use super::super::{AdmissionContext, admission_plugins};
 use super::*;
 use crate::testing::admission_context;
 
-/// Asserts that a new pod with the tolerations `own` ends up with `expect`, written as `KEY=SECONDS`, under the given default seconds.
+/// Asserts that a new pod with the tolerations `own` ends up with the tolerations `expect`, each written as `KEY=SECONDS`. `not_ready` and
+/// `unreachable` are the configured default toleration seconds.
 async fn check(not_ready: u32, unreachable: u32, own: Value, expect: &[&str]) {
     let context = AdmissionContext {
         default_tolerations: DefaultTolerations {

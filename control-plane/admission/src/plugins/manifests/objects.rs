@@ -98,7 +98,8 @@ fn complete(kind: &str, object: &mut Value) -> Result<(), String> {
     aggregate(errors.iter().map(ToString::to_string).collect()).map_or(Ok(()), Err)
 }
 
-/// Rejects references to stored objects, through which a user of the API could change what the manifest does.
+/// Rejects a static admission manifest that refers to objects stored in the API, such as parameters or a Service. Through those objects, a
+/// user of the API could change what the manifest does.
 fn check_self_contained(object: &Value) -> Result<(), ConfigError> {
     const UNSUPPORTED: &str = "not supported in static manifests";
     for field in ["paramKind", "paramRef"] {
@@ -115,7 +116,8 @@ fn check_self_contained(object: &Value) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks that the object's name is reserved and not taken by an `earlier` object, and that a binding's policy is among `all` objects.
+/// Checks that the name of a manifest's object ends with the suffix reserved for static manifests, and is not used by an `earlier` object
+/// of its kind. For a binding, it also checks that the policy is among `all` objects.
 fn check_names(
     object: &Value,
     earlier: &[(&Path, Value)],

@@ -1,4 +1,5 @@
-//! Valid and invalid manifests and configurations, and the writes that static hooks see.
+//! Tests of valid and invalid static admission manifests and configurations, and of which writes the webhooks and policies from these
+//! manifests see.
 
 use std::path::Path;
 
@@ -116,7 +117,7 @@ fn manifests_directory_must_be_absolute_and_readable_and_needs_the_feature_gate(
 }
 
 #[test]
-fn static_hooks_run_first_and_also_for_exempt_writes() {
+fn manifest_policies_run_before_stored_ones_and_also_on_writes_exempt_from_stored_ones() {
     let folder = tempfile::tempdir().unwrap();
     let both = format!("{}\n---\n{}\n---\n", policy("b"), policy("a"));
     std::fs::write(folder.path().join("a.YML"), both).unwrap();

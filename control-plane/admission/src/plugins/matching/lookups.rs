@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
 
-/// Lookups for one write.
+/// The data that is looked up to match one write against webhooks and policies: its equivalent resources and its Namespace. Each is looked
+/// up at most once.
 pub(crate) struct Lookups<'a> {
     reader: &'a dyn ObjectReader,
     interfaces: &'a dyn ObjectInterfaces,
@@ -26,7 +27,7 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    /// The equivalent resources of the write.
+    /// Returns the resources that are equivalent to the one being written, which are the same resource in other API groups or versions.
     pub fn equivalents(&self, write: &Attributes) -> &[ResourceMapping] {
         self.equivalents.get_or_init(|| {
             let (group, resource) = (&write.group, &write.resource);

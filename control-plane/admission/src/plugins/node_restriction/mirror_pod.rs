@@ -11,8 +11,8 @@ const NAMED: [(Referent, &str); 3] = [
     (Referent::ConfigMap, "configmaps"),
 ];
 
-/// The volume sources that refer to no API object, other than Secrets, which are searched for separately. Any other source is rejected, so
-/// that a new one has to be reviewed.
+/// The volume sources that a mirror pod may use, because they refer to no API object. Some of them can refer to Secrets, which a separate
+/// check finds. Any other source is rejected, so that a new one has to be reviewed.
 const PLAIN_VOLUMES: [&str; 24] = [
     "awsElasticBlockStore",
     "azureDisk",

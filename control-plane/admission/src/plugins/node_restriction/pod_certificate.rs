@@ -52,7 +52,8 @@ impl NodeRestriction {
         Ok(self.signer(attributes, stated("signerName"), &pod))
     }
 
-    /// Checks that a volume of the pod names the signer, or that the node has permission to ask it for any pod.
+    /// Checks that the node may request a certificate from `signer` for the pod. It may if a volume of the pod names that signer, or if the
+    /// node is authorized to use the signer without such a volume.
     fn signer(&self, attributes: &Attributes, signer: &str, pod: &Value) -> Decision {
         let volumes = pod.list(&["spec", "volumes"]).iter();
         let mut sources = volumes.flat_map(|volume| volume.list(&["projected", "sources"]));

@@ -17,8 +17,9 @@ use crate::plugins::containers;
 /// A check of a pod against the standards of a minor version. It returns the reason and detail of a violation.
 type Check = fn(&Value, u32) -> Option<(String, String)>;
 
-/// All checks, in the order of their messages. Each has its level, the minor version from which it applies, and the version from which a
-/// stricter check of `restricted` replaces it.
+/// All Pod Security checks, in the order in which their messages are reported. Each row holds the level, the Kubernetes minor version from
+/// which the check applies, the minor version (if any) from which a stricter check of the `restricted` level replaces it, and the check
+/// itself.
 const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
     (Baseline, 0, None, |pod, _| app_armor(pod)),
     (Baseline, 0, Some(22), |pod, _| capabilities_baseline(pod)),

@@ -1,4 +1,4 @@
-//! Parses and validates a namespace's Pod Security labels, which set the level of each mode.
+//! Parses and validates a namespace's Pod Security labels, which set the level for each of the modes `enforce`, `audit` and `warn`.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! All policies of one kind with their bindings. A policy is compiled when it changes, and not before it is bound.
+//! Keeps all admission policies of one kind with their bindings. A policy is compiled only once it has a binding, and again whenever it
+//! changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ enum Failure {
     Fatal(Status),
 }
 
-/// The errors so far of the policies that do not ignore failures.
+/// The errors collected so far from mutating admission policies whose `failurePolicy` is not `Ignore`.
 #[derive(Default)]
 struct Failures(Vec<(String, Reason)>);
 

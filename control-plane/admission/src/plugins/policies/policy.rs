@@ -1,4 +1,4 @@
-//! A policy whose expressions are compiled.
+//! An admission policy in compiled form, with its CEL expressions ready to be evaluated.
 
 use api_machinery::ObjectExt;
 use cel::{Activation, Program};

@@ -15,7 +15,7 @@ use crate::plugins::matching::Lookups;
 pub(super) struct Invocation<'h> {
     pub policy: &'h Policy,
     pub binding: &'h Binding,
-    /// The mapping under which the policy matched the write.
+    /// The group, version, resource and kind under which the policy matched the write.
     pub mapping: ResourceMapping,
     pub params: Option<Arc<Value>>,
 }

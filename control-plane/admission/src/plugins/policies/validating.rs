@@ -52,7 +52,7 @@ impl Failure {
 /// The denial and the audit annotations that the validating policies have produced for a write so far.
 #[derive(Default)]
 struct Findings {
-    /// The first rejection; the others are not shown.
+    /// The message and reason of the first denial. Later denials are not reported.
     denial: Option<(String, String)>,
     /// The policies' audit annotations, by key. Several bindings may give different values for one key.
     annotations: BTreeMap<String, Vec<String>>,

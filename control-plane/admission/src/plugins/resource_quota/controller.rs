@@ -21,24 +21,26 @@ use tokio_stream::StreamMap;
 use super::count::{MEASURED, counted, quota_status};
 
 const QUOTAS: &str = "resourcequotas";
-/// The interval at which all quotas are recounted, as upstream.
+/// The interval at which the usage of all quotas is recounted. It is the same as upstream's.
 const RESYNC: Duration = Duration::from_secs(300);
 /// The delay before a quota whose update failed is recounted, and before a resource that was not served is looked up again.
 const RETRY: Duration = Duration::from_secs(1);
 /// The maximum number of watch events that are processed in one batch.
 const BATCH: usize = 65_536;
-/// The pause after a recount, as a multiple of its duration and up to a limit, so that a namespace is not recounted for each deleted pod.
-/// The pause rejects no write, because admission recounts first.
+/// The length of the pause after a recount of quota usage, as a multiple of the time that the recount took. The pause is at most
+/// `RECOUNT_PAUSE_LIMIT`, and keeps a namespace from being recounted for each deleted pod. It causes no write to be rejected, because
+/// admission recounts before it rejects a write.
 const RECOUNT_PAUSE_FACTOR: u32 = 10;
 const RECOUNT_PAUSE_LIMIT: Duration = Duration::from_secs(5);
 
 /// One stream for each watched group and plural. It yields the namespaces in which quota may have been freed.
 type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
 
-/// Watches what quotas count and corrects their status. Ends only when it is dropped.
+/// Watches the objects that ResourceQuotas count, and corrects the quotas' status. It runs until the future is dropped.
 ///
 /// # Errors
-/// When a watch cannot be started.
+///
+/// Fails if a watch cannot be started.
 pub async fn run_quota_controller(
     client: Client,
     reader: Arc<dyn ObjectReader>,
@@ -137,7 +139,8 @@ fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watch
     all_served
 }
 
-/// Returns the namespace in which the event may have freed quota. An empty name stands for all namespaces.
+/// Returns the namespace in which this watch event of the resource `plural` may have freed quota, or `None` if it cannot have freed any. An
+/// empty string stands for all namespaces.
 fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     let (json, gone) = match event {
         RawEvent::Deleted { json } => (json, true),
@@ -180,8 +183,8 @@ fn is_counted(quota: &Value) -> bool {
         })
 }
 
-/// Returns whether the pod's spec was changed. A downsized pod frees quota once its status shows the new size, which no condition need
-/// announce.
+/// Returns whether the pod may have been resized, which is the case if its spec has changed since its creation. A downsized pod frees quota
+/// once its status shows the new size, and that can happen without a change to any of its conditions.
 fn may_be_resized(pod: &[u8]) -> bool {
     scan::find(pod, &["metadata", "generation"]).is_some_and(|generation| generation != b"1")
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{devices, scope, to_value, usage};
 
-/// The resources whose quota usage consists of more than the number of their objects.
+/// The core resources that a ResourceQuota can limit under names other than the generic `count/RESOURCE`.
 pub(super) const MEASURED: [&str; 7] = [
     "pods",
     "services",
@@ -20,7 +20,8 @@ pub(super) const MEASURED: [&str; 7] = [
     "resourcequotas",
 ];
 
-/// Group and plural of the resources that a quota limits by `count/…`, and ResourceClaims where it limits devices.
+/// Returns the group and plural name of each resource that a quota limits with `count/…`. ResourceClaims are included if the quota limits
+/// devices.
 pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     let names = quota["spec"]["hard"]
         .as_object()

@@ -18,7 +18,8 @@ const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/";
 /// The number of devices that `allocationMode: All` counts as, which is the maximum for a claim.
 const ALL: i64 = 32;
 
-/// Returns whether ResourceClaims count towards the quota resource `name`, other than as an object count.
+/// Returns whether the devices that ResourceClaims request count towards the quota resource `name`. It is false for the quota on the number
+/// of ResourceClaims.
 pub(super) fn counts(name: &str) -> bool {
     name.ends_with(PER_CLASS) || usage::is_extended_request(name)
 }
@@ -74,8 +75,10 @@ fn owner(claim: &Value) -> Option<&Value> {
     owners.find(|owner| owner["controller"] == true && owner["kind"] == "Pod")
 }
 
-/// Returns the usage already charged to the claim's pod, if this claim represents the pod's extended resources. Users can forge such
-/// claims, so only the claim that the pod names, or else its oldest, is accepted.
+/// If `claim` is the ResourceClaim for a pod's extended resources, returns the quota usage that is already charged to that pod.
+///
+/// Users can forge such claims. So only one claim per pod is accepted: the one that the pod's status names or, if it names none, the pod's
+/// oldest such claim.
 fn pod_usage(reader: &dyn ObjectReader, claim: &Value) -> Option<ResourceList> {
     let reference = owner(claim).filter(|_| is_for_extended_resources(claim))?;
     let pod = reader.get("", "pods", claim.namespace(), reference.text(&["name"]))?;

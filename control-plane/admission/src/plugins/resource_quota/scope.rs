@@ -4,8 +4,8 @@ use api_machinery::ObjectExt;
 use component_helpers::{Operator, QosClass, pod_qos};
 use serde_json::{Value, json};
 
-/// Whether an object falls under all scopes of a quota. Scopes select pods, and claims by volume attributes class;
-/// a quota with others matches nothing else.
+/// Returns whether an object matches all scopes of a quota. Pods can match scopes, and PersistentVolumeClaims can match only the scope
+/// `VolumeAttributesClass`. Any other object matches only a quota without scopes.
 pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value) -> bool {
     let plain = quota
         .list(&["spec", "scopes"])

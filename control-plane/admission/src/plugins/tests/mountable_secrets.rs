@@ -26,7 +26,7 @@ fn cluster() -> Cluster {
 }
 
 #[tokio::test]
-async fn pods_use_the_secrets_that_their_account_lists() {
+async fn pods_may_use_only_the_secrets_that_their_service_account_lists() {
     let cluster = cluster();
     let cases: [(PodSpecWith, &str); 7] = [
         (

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_node_changes_only_itself() {
+async fn node_may_modify_only_its_own_node_object() {
     let mut cluster = Cluster::new();
     cluster.user = UserInfo {
         name: "system:node:n".into(),
@@ -151,7 +151,7 @@ async fn node_can_set_its_node_key_annotation_but_not_change_it() {
 }
 
 #[tokio::test]
-async fn a_node_asks_only_for_certificates_that_its_pods_mount() {
+async fn node_may_request_only_the_pod_certificates_that_its_own_pods_mount() {
     let mut cluster = Cluster::new();
     cluster.user = UserInfo {
         name: "system:node:n".into(),

@@ -1,9 +1,10 @@
-//! The plugins that are off by default, and the configuration of Pod Security.
+//! Tests of the admission plugins that are off by default, and of the configuration of Pod Security.
 
 use super::*;
 use crate::plugins::options::{OFF_BY_DEFAULT, ON_BY_DEFAULT};
 
-/// A cluster that runs only this plugin. Its configuration is in a file of its own.
+/// Creates a test cluster in which `plugin` is the only admission plugin. Its `configuration`, if any, is written to a separate file that
+/// the AdmissionConfiguration refers to.
 fn only(plugin: &str, configuration: Option<Value>) -> Cluster {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration.map(|configuration| {
@@ -44,7 +45,7 @@ impl Cluster {
 }
 
 #[test]
-fn plugin_flags_cover_every_plugin_except_the_always_on_stages() {
+fn every_admission_plugin_is_on_by_default_off_by_default_or_always_on() {
     let context = admission_context(&Arc::default());
     let mut names = PLUGINS.map(|row| row(&context).name()).to_vec();
     let own = [
@@ -134,7 +135,7 @@ async fn namespace_restricts_the_node_selectors_and_tolerations_of_its_pods() {
 }
 
 #[tokio::test]
-async fn pod_security_has_defaults_versions_and_exemptions() {
+async fn pod_security_applies_configured_defaults_policy_versions_and_exemptions() {
     let configuration = json!({
         "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
         "defaults": {"enforce": "baseline", "enforce-version": "v1.28"}, "exemptions": {"runtimeClasses": ["kata"], "usernames": ["joe"]},

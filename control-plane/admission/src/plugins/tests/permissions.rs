@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn permissions_that_are_not_held_cannot_be_granted() {
+async fn user_cannot_grant_rbac_permissions_that_the_user_does_not_have() {
     let cluster = Cluster::new();
     let resource = "rbac.authorization.k8s.io:roles";
     let role = json!({
@@ -59,7 +59,7 @@ fn allow(cluster: &Cluster, rule: Value) {
 }
 
 #[tokio::test]
-async fn permission_to_escalate_one_role_does_not_allow_creating_it() {
+async fn escalate_permission_for_a_named_role_allows_updating_but_not_creating_that_role() {
     let cluster = Cluster::new();
     let group = "rbac.authorization.k8s.io";
     let rule = json!({"verbs": ["escalate"], "apiGroups": [group], "resources": ["roles"], "resourceNames": ["r"]});

@@ -34,7 +34,7 @@ impl Failure {
     }
 }
 
-/// Makes the calls of one plugin.
+/// Calls the webhooks of one admission plugin, either the mutating or the validating one.
 pub(super) struct Dispatcher {
     /// The metric label for the admission phase: `admit` or `validating`.
     step: &'static str,

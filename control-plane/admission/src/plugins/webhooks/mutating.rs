@@ -115,7 +115,8 @@ impl Invocation<'_> {
     }
 }
 
-/// The object with the webhook's patch, in the request's version; none if that changes nothing.
+/// Applies the webhook's patch to the object, and returns the result in the request's API version. Returns `None` if the patch changes
+/// nothing.
 async fn patched(
     shared: &Shared,
     write: &Attributes,

@@ -1,5 +1,5 @@
-//! The AdmissionReview of `admission.k8s.io`: a webhook's request and response. Both versions have the same fields;
-//! v1 is stricter about the response. Pure.
+//! The AdmissionReview of `admission.k8s.io`: a webhook's request and response. Both versions have the same fields, but v1 is stricter
+//! about the response. This module does no I/O.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/request`.
 
@@ -208,7 +208,7 @@ impl Patch {
     }
 }
 
-/// The `Status` of a denial.
+/// The `Status` with which an admission webhook denies a request.
 #[derive(Debug, Default, Deserialize, PartialEq)]
 pub(super) struct Denial {
     message: Option<String>,

@@ -32,7 +32,8 @@ use crate::storage::scope::Scope;
 
 /// The number of objects that are deleted concurrently.
 const CONCURRENT: usize = 32;
-/// How long another server may go without deleting an object before this server helps.
+/// How long this API server waits for another API server to delete the objects of a CRD. If no object was deleted in that time, this server
+/// starts deleting them too.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before a failed step is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -204,8 +205,9 @@ fn unchecked(_: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Deletes the objects of a terminating CRD. It deletes only the versions that it listed before it last saw the CRD terminating, so that a
-/// stalled server cannot delete objects that were restored or created after another server had finished.
+/// Deletes the custom resources of a terminating CRD. It lists them, checks that the CRD is still terminating, and then deletes only the
+/// listed revisions of those objects. That way a stalled server cannot delete objects that were restored or created after another server
+/// finished the deletion.
 async fn remove_all(core: &Core, resource: &Resource, crd_name: &str) -> Result<(), Status> {
     let mut conflicts = 0;
     loop {

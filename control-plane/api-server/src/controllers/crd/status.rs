@@ -26,7 +26,8 @@ pub(super) struct StatusUpdate {
     pub status: Value,
 }
 
-/// Writes the status if the CRD is unchanged. Otherwise the CRD's change causes a new status to be computed, on this server or another.
+/// Writes the computed status to the CRD, unless the CRD has changed since the status was computed. In that case nothing is written,
+/// because the change makes this server or another one compute a new status.
 pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: StatusUpdate) {
     let set = json!({"op": "add", "path": "/status", "value": decision.status});
     while !core.stopping() {

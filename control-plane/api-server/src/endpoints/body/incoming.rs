@@ -1,4 +1,4 @@
-//! A request body that is still arriving, and that its reader need not read to the end.
+//! A wrapper for a request body that is still arriving. Its reader may stop early, in which case the unread rest is drained.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -8,11 +8,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::storage::cache::CachedObject;
 
-/// The form of a list's items.
+/// The encoding of the items in a list response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Items {
     Json,
-    /// JSON without `kind` and `apiVersion`, as in the lists of built-in kinds.
+    /// The list items are JSON without `kind` and `apiVersion`, as in the lists of built-in kinds.
     UntypedJson,
     Protobuf,
     /// Nothing but the metadata, as protobuf.

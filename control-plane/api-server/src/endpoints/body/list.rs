@@ -12,10 +12,12 @@ use crate::storage::cache::CachedObject;
 const CHUNK_BYTES: usize = 56 << 10;
 /// The capacity of a chunk's buffer. With its last object, a chunk usually still fits into one TLS write.
 const CHUNK_CAPACITY: usize = 64 << 10;
-/// The offset at which a chunk starts in its buffer. TLS copies the chunk to just after the start of a page, and AMD's processors copy
-/// twenty times slower to an address that is a few bytes further into its page than the source.
+/// The offset at which a chunk starts in its buffer, which avoids a slow memory copy. TLS copies the chunk to an address just after the
+/// start of a memory page. AMD's processors copy twenty times slower if the destination's offset within its page is a few bytes higher than
+/// the source's.
 const SKEW: usize = 256;
-/// The size above which a list is abandoned if its client stops reading, because it retains objects that may have been replaced since.
+/// The size above which a list response is aborted if its client stops reading. A stalled response keeps its objects in memory, although
+/// they may have been replaced in the cache since.
 const HOLDS_MUCH_BYTES: u64 = 1 << 20;
 
 /// The objects of a list response that have not been sent yet.
@@ -157,7 +159,8 @@ async fn give_up_unread(left: Weak<Shared>) {
     }
 }
 
-/// Returns whether the client has read chunks since the count in `before`. If not, it drops the rest of the list.
+/// Returns whether the client has read more chunks of the list than the count in `before`, and updates that count. If the client has read
+/// none, the unsent rest of the list is dropped.
 fn is_read(left: &Shared, before: &mut u64) -> bool {
     let mut left = left.lock();
     let pieces = left.as_ref().map_or(0, |left| left.pieces);
@@ -174,7 +177,7 @@ mod tests {
     use crate::storage::store::Entry;
 
     #[test]
-    fn list_that_is_not_read_releases_its_objects() {
+    fn a_list_response_that_the_client_stops_reading_releases_its_objects() {
         let entry = Entry {
             key: "/a".into(),
             value: format!(

@@ -16,7 +16,8 @@ use super::incoming::IncomingBody;
 pub(crate) const BODY_BYTES_LIMIT: usize = crate::storage::store::REQUEST_BYTES_LIMIT;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The size below which a request body is small, as most are. A body that is still awaited counts as having this size.
+/// The size from which a request body counts against the memory budget by its length. Most bodies are smaller. A smaller body reserves this
+/// many bytes while the server waits for more of it.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The memory budget for all request bodies that are arriving, and for large ones until their requests end. One user may take half of it.

@@ -21,20 +21,21 @@ const WINDOW_BITS: u8 = 15;
 const BLOCK_BYTES: usize = 16 << 10;
 /// The maximum number of blocks that are stored uncompressed before compression is tried again.
 const MOST_STORED_BLOCKS: usize = 256;
-/// The output is sent in pieces of at least this size.
+/// The minimum size in bytes of the pieces in which the compressed output is sent.
 const PIECE_BYTES: usize = 48 << 10;
 /// The smallest chunk of a stream that is worth a new encoder. Most single events are smaller.
 const SMALLEST_CHUNK_BYTES: usize = 16 << 10;
 
 pub struct Gzip {
     source: Pieces,
-    /// The rest of the source's current piece.
+    /// The bytes of the current piece from `source` that have not been consumed yet.
     unread: Bytes,
     block: Vec<u8>,
     /// The output buffer, or `None` after the last chunk was returned.
     output: Option<Vec<u8>>,
     checksum: Crc,
-    /// The deflate encoder. It is reset before a stored block, across which its back references would be wrong.
+    /// The deflate encoder. It is reset before an uncompressed (stored) block is written, because its back references would be wrong across
+    /// such a block.
     encoder: Deflate,
     blocks_to_store: usize,
     backoff: usize,
@@ -153,7 +154,8 @@ impl ChunkedGzip {
     }
 }
 
-/// Appends the chunk, compressed by a new encoder and followed by an empty block. Returns `false`, and appends nothing, if it does not shrink.
+/// Appends `chunk` to `output`, compressed by a new encoder and followed by an empty deflate block. Returns `false`, and appends nothing,
+/// if compression does not make the chunk smaller.
 fn deflate_alone(chunk: &[u8], output: &mut Vec<u8>) -> bool {
     let (start, mut encoder) = (output.len(), Deflate::new(LEVEL, false, WINDOW_BITS));
     output.resize(start + chunk.len(), 0);
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn incompressible_data_is_stored_and_compression_resumes_after_it() {
+    fn incompressible_data_is_left_uncompressed_and_compression_resumes_after_it() {
         let dense = noise(40 * BLOCK_BYTES, 6);
         assert!(gzip(vec![dense.clone()]).len() > 38 * BLOCK_BYTES);
         assert!(gzip(vec![dense, noise(200 * BLOCK_BYTES, 0)]).len() < 100 * BLOCK_BYTES);

@@ -1,8 +1,8 @@
-//! Detects heavy work that no estimate predicts, such as a small object under a costly CEL rule.
+//! Detects CPU-heavy requests that no estimate predicts, such as the write of a small object with a costly CEL rule.
 //!
-//! Seats do not limit such work, because a request that occupies a thread keeps the next one from even asking for a seat. So processor time
-//! is measured. After a costly request, requests of the same class count as heavy work until one cheap request has passed for each
-//! millisecond of that cost.
+//! Flow control seats do not limit such work, because a request that occupies a thread keeps the next request from even asking for a seat.
+//! So the CPU time of requests is measured. After a costly request, all requests of the same class are treated as heavy. That ends once the
+//! class has had one cheap request for each millisecond that the costly one took.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -24,8 +24,9 @@ thread_local! {
     static READING: Cell<(Instant, Duration)> = Cell::new((Instant::now(), processor_time()));
 }
 
-/// A table of the request classes that were costly. The low bits of a class's hash select a slot, which stores the hash's high bits and, in
-/// its low bits, the number of cheap requests that must still pass.
+/// A hash table of the request classes that recently used much processor time. The low bits of a class's hash select a slot. The slot's
+/// high bits store the hash's high bits. Its low bits store how many more cheap requests of the class must complete before the class stops
+/// counting as costly.
 pub(crate) struct Costs(Box<[AtomicU64]>);
 
 impl Default for Costs {
@@ -39,7 +40,8 @@ impl Costs {
         self.due(sort) > 0
     }
 
-    /// Runs `work`, and remembers what it cost. Updates that race may be lost: the next request corrects that.
+    /// Runs `work`, and records the processor time that it took for the request class `sort`. Concurrent updates of the record may be lost,
+    /// which the next request of the class corrects.
     pub async fn measure<F: Future + Unpin>(&self, sort: u64, mut work: F) -> F::Output {
         let output = poll_fn(|cx| {
             let (step, cost) = cost_of(|| work.poll_unpin(cx));

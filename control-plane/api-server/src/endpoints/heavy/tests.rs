@@ -1,4 +1,4 @@
-//! Tests heavy work beside light work, and the cancellation of work whose caller is gone.
+//! Tests of the thread pool for CPU-heavy work: it does not delay light requests, and it cancels work whose caller is gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

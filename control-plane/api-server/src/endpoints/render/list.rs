@@ -22,8 +22,8 @@ use crate::storage::codec;
 
 /// The minimum size of each chunk of a rendered list but the last.
 const PIECE_BYTES: usize = 64 << 10;
-/// The amount of source objects, in bytes, after which a chunk ends even if it is still small. A Table's rows are much smaller than their
-/// objects.
+/// The total size of the objects that are read for one chunk, in bytes, after which the chunk ends even if its output is still small. This
+/// matters for a Table, whose rows are much smaller than their objects.
 const READ_BYTES: usize = 128 << 10;
 
 /// The settings with which each object of a list is converted and rendered.
@@ -34,7 +34,8 @@ struct Form {
     columns: Columns,
     include: IncludeObject,
     now: Timestamp,
-    /// The only StorageClass whose row keeps the mark `(default)`, if the other rows lose it.
+    /// The name of the effective default StorageClass, if only its row is to be marked `(default)`. The mark is removed from the rows of
+    /// other default classes.
     only_default: Option<String>,
 }
 
@@ -77,7 +78,8 @@ impl Form {
     }
 }
 
-/// Returns the effective default among the listed objects if they are StorageClasses. Since Kubernetes 1.37 a Table marks only that one.
+/// Returns the name of the effective default StorageClass among `objects`. Since Kubernetes 1.37, a Table marks only that class as the
+/// default. Returns `None` for other kinds and for earlier versions.
 fn only_default(
     resource: &Resource,
     objects: &[Arc<CachedObject>],
@@ -100,7 +102,7 @@ fn only_default(
 pub(super) struct ListPieces {
     serializer: Serializer,
     form: Form,
-    /// The document up to the first item.
+    /// The bytes of the serialized list that come before its first item.
     head: Vec<u8>,
     objects: std::iter::Peekable<std::vec::IntoIter<Arc<CachedObject>>>,
     is_first: bool,

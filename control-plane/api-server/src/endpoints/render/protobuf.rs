@@ -21,9 +21,9 @@ use crate::registry::Resource;
 use crate::registry::conversion::Conversion;
 use crate::storage::cache::CachedObject;
 
-/// The amount of JSON whose encoding takes some milliseconds. Anything larger counts as heavy work.
+/// The size of JSON, in bytes, that takes a few milliseconds to encode as protobuf. Encoding anything larger runs on the heavy work pool.
 const HEAVY_BYTES: usize = 256 << 10;
-/// Objects that are encoded before the task yields.
+/// The number of objects that are encoded before the task yields to other tasks.
 const OBJECTS_PER_YIELD: usize = 64;
 /// The minimum size of each chunk of a protobuf list but the last.
 const PIECE_BYTES: usize = 64 << 10;
@@ -130,7 +130,8 @@ struct Converted {
 }
 
 impl Converted {
-    /// Writes an object as a list item, with its prefix.
+    /// Converts a stored object to the served version, and writes it to `out` as a protobuf list item, preceded by its field tag and
+    /// length.
     fn put(&self, stored: &CachedObject, out: &mut BytesMut) -> Result<(), Status> {
         let mut served = stored.parse();
         self.conversion.to_served(&mut served);
@@ -145,7 +146,7 @@ impl Converted {
         Ok(())
     }
 
-    /// Returns the total size of the encoded items, together with the objects.
+    /// Returns the total size in bytes of `objects` when they are encoded as list items. It also hands `objects` back to the caller.
     async fn measured(
         self,
         heavy: &HeavyWork,

@@ -15,11 +15,11 @@ pub(super) enum Serializer {
     Yaml,
 }
 
-/// The text around and between the items of a list that is the last field of its document.
+/// The delimiters that are written before, between and after the items of a list, when that list is the last field of its document.
 struct Frame {
     /// The end of a document whose list is empty.
     empty: &'static str,
-    /// The text that opens a non-empty list, in place of `empty`.
+    /// The text that is written instead of `empty` if the list has items. It comes before the first item.
     open: &'static str,
     /// The text between two items.
     between: &'static str,
@@ -75,7 +75,8 @@ impl Serializer {
         }
     }
 
-    /// Serializes a document up to its first item. The last field of `document` must be an empty list.
+    /// Serializes the part of a list document that precedes its first item, so that the items can be appended. The last field of `document`
+    /// must be an empty list.
     pub fn head(self, document: &Value) -> Result<Vec<u8>, Status> {
         let frame = self.frame();
         let mut text = self.document(document)?;

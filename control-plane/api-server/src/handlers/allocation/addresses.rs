@@ -64,7 +64,8 @@ fn is_headless(service: &Value) -> bool {
     service.text(&["spec", "clusterIP"]) == "None" || first == Some("None")
 }
 
-/// Allocates the addresses for `new`, and releases those of `old` that `new` no longer has.
+/// Allocates the cluster IPs of the Service `new`, and releases those of `old` that `new` no longer has. The store operations for both are
+/// added to `extra_ops`.
 pub(super) fn plan(
     core: &Core,
     old: Option<&Value>,

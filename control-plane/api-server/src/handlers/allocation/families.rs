@@ -96,7 +96,8 @@ fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Returns the IP families that a Service names, followed by the families of its further cluster IPs.
+/// Returns the Service's `ipFamilies`, extended with the families of those `clusterIPs` that have no entry in it. A family that is not
+/// among the cluster's `own` families is reported in `errors` instead.
 fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErrors) -> Vec<Value> {
     let mut families = service.list(&["spec", "ipFamilies"]).to_vec();
     let ips = service.list(&["spec", "clusterIPs"]);
@@ -114,7 +115,8 @@ fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErro
     families
 }
 
-/// Adds errors for the IP families, or the dual stack, that a Service requires and the cluster lacks.
+/// Adds an error for each IP family in `families` that the cluster does not have, and one if the Service requires dual stack in a
+/// single-stack cluster. `own` lists the cluster's IP families.
 fn missing(service: &Value, families: &[Value], own: &[&str], errors: &mut FieldErrors) {
     let path = FieldPath::root("spec");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);

@@ -1,4 +1,5 @@
-//! `/api` and `/apis`: what is served, one document per group and version or all of it at once (aggregated).
+//! Serves the discovery documents at `/api` and `/apis`, which list the served resources. There is one document for each group and version,
+//! and an aggregated document that contains all of them.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 

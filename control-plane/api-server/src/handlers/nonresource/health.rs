@@ -107,7 +107,8 @@ fn reason(problem: &Problem) -> String {
     format!("{}. Fix: {}", problem.cause, problem.fix).replace('\n', " ")
 }
 
-/// Whether the endpoint passes, and a line for each of its checks.
+/// Returns whether the health `endpoint` passes, and a report with one line for each of its checks. Checks for which `is_excluded` is true
+/// count as passing. The reason for a failure is shown only if `may_see` is true for the check.
 fn summary(
     endpoint: &str,
     checks: &Checks,
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_endpoint_fails_only_for_checks_that_another_master_could_pass() {
+    fn health_endpoint_fails_only_for_problems_that_switching_to_another_master_would_avoid() {
         #[rustfmt::skip]
         let table = [
             ("readyz", "etcd", true, false, "[-]etcd failed: it broke. Fix: repair it\n"),

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_unresponsive_node_is_waited_for_once_and_stats_are_cached() {
+    async fn unresponsive_node_causes_the_full_wait_only_on_the_first_scrape() {
         let nodes = Arc::new(Nodes::default());
         let agents = Scraper::new(nodes.clone());
         let calls = || nodes.0.load(Ordering::Relaxed);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unrequested_node_metrics_are_evicted() {
+    async fn node_metrics_that_nobody_requests_are_dropped_from_the_cache() {
         let agents = Scraper::new(Arc::new(Nodes::default()));
         names(&agents).await;
         tokio::time::sleep(IDLE_TTL).await;

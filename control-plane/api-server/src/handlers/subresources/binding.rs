@@ -38,7 +38,8 @@ pub(super) async fn run(
     assign(core, cx, resource, binding).await
 }
 
-/// `POST /api/v1/namespaces/N/bindings`, the route from before pods had subresources: the binding names its pod.
+/// Handles `POST /api/v1/namespaces/N/bindings`, the legacy route for binding a pod to a node, from before pods had subresources. The pod's
+/// name is taken from the Binding in the body.
 pub(crate) async fn bind(core: &Core, cx: &Context, body: RequestBody) -> Result<Response, Status> {
     let binding = virtual_resources::body_of(cx, &EXPECTED, &body.read().await?)?;
     let pods = core.registry.preferred("", "pods");

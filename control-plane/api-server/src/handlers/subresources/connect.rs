@@ -10,7 +10,7 @@ use crate::endpoints::Context;
 use crate::handlers::{Core, admission_chain};
 use crate::registry::Resource;
 
-/// The type with which a query parameter appears in the options object.
+/// The JSON type that a query parameter is given in the connect options object, such as `PodExecOptions`.
 #[derive(Clone, Copy)]
 enum Form {
     /// A boolean, which is omitted unless it is true.

@@ -30,7 +30,8 @@ const EXPECTED: Expected<'static> = Expected {
 };
 /// The maximum number of attempts when the disruption budget changes concurrently.
 const ATTEMPTS_LIMIT: usize = 20;
-/// The maximum number of pods that a budget may list as being evicted before its controller has to catch up.
+/// The maximum number of pods in a PodDisruptionBudget's `status.disruptedPods`. Beyond it, further evictions must wait until the
+/// disruption controller has caught up.
 const DISRUPTED_PODS_LIMIT: usize = 2000;
 
 pub(super) async fn run(
@@ -103,7 +104,8 @@ async fn evict(
     unreachable!("the loop ends with a response")
 }
 
-/// Evicts a pod that counts towards disruption budgets. `pinned` are delete options that apply only to the pod's current version.
+/// Evicts a pod that counts towards disruption budgets. `pinned` is `options` with a precondition on the pod's current version. It is used
+/// when a budget allows the eviction only because the pod is unhealthy.
 async fn evict_healthy(
     core: &Core,
     cx: &Context,
@@ -187,7 +189,7 @@ enum Obstacle {
     Nothing,
     /// The budget changed meanwhile.
     Changed,
-    /// The pod is unhealthy, and the named budget allows its eviction without a charge.
+    /// The pod is unhealthy, and the named PodDisruptionBudget allows its eviction without using up one of the allowed disruptions.
     Unhealthy(String),
 }
 
@@ -251,7 +253,7 @@ async fn take_from_budget(
     }
 }
 
-/// Takes one disruption from the budget, if it has one.
+/// Decrements `disruptionsAllowed` of the PodDisruptionBudget for the eviction of `pod`. Fails if the budget allows no disruption.
 fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
     let name = budget.name().to_owned();
     if budget

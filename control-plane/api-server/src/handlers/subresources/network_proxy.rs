@@ -157,7 +157,7 @@ fn endpoint(
     Ok(None)
 }
 
-/// The node of the pod that an endpoint's address names; none if the address is no pod's.
+/// Returns the name of the node that runs the pod behind an endpoint address, or `None` if the address does not belong to a pod.
 fn node_of_pod(core: &Core, cx: &Context, address: &Value) -> Result<Option<String>, Status> {
     let target = &address["targetRef"];
     if target.text(&["namespace"]) != cx.info.namespace {

@@ -30,7 +30,8 @@ const LOG_PARAMETERS: [&str; 5] = [
     "limitBytes",
     "stream",
 ];
-/// Parameters of `exec` and `attach`: the API's name, the agent's name.
+/// The query parameters of `exec` and `attach`. Each pair holds a parameter's name in the Kubernetes API, and its name in the node agent's
+/// API.
 const STREAM_PARAMETERS: [(&str, &str); 4] = [
     ("stdin", "input"),
     ("stdout", "output"),

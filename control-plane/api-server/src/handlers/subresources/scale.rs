@@ -82,7 +82,8 @@ impl ScaleUpdate {
         }
     }
 
-    /// Returns the object with the replica count that the request wants, and with that count's new owners.
+    /// Returns the object with the replica count that the request asks for, and with `managedFields` updated for the new owners of that
+    /// count.
     fn write(&self, cx: &Context, resource: &Resource, current: &Value) -> Result<Value, Status> {
         let object_type = Schema::global()
             .kind("autoscaling", "v1", EXPECTED.kind)
@@ -110,7 +111,7 @@ impl ScaleUpdate {
         Ok(object)
     }
 
-    /// Returns the Scale that the request makes of `live`, with its `managedFields`.
+    /// Applies this update or patch to the `live` Scale, and returns the resulting Scale with its `managedFields`.
     fn scale(
         &self,
         cx: &Context,

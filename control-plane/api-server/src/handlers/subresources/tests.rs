@@ -1,4 +1,4 @@
-//! Tests what each subresource lets a user change who has no other permissions.
+//! Tests what a user can change through each subresource if that user has no other permissions.
 
 use api_client::Verb;
 use api_machinery::KindTable;
@@ -80,7 +80,7 @@ fn spec_of(kind: &str) -> Value {
     }
 }
 
-/// Metadata that upstream's strategies keep when a status is written.
+/// Returns the metadata fields that a status update of `kind` cannot change, because upstream's status strategy keeps their old values.
 fn kept_metadata(kind: &str) -> &'static [&'static str] {
     match kind {
         "Pod" => &["ownerReferences"],
@@ -458,9 +458,10 @@ async fn scale_rejects_replicas_that_are_not_a_number() {
     assert_eq!(scaled["spec"]["replicas"], 3);
 }
 
-/// The expected owners are those that kube-apiserver 1.36 gives.
+/// Checks which field managers own the replica count after writes to the `scale` subresource. The expected owners are those that
+/// kube-apiserver 1.36 gives.
 #[tokio::test]
-async fn scale_tracks_the_owners_of_the_replica_count_on_the_scale() {
+async fn writes_through_the_scale_subresource_update_the_field_managers_of_replicas() {
     let cluster = Cluster::start().await;
     let path = "/apis/apps/v1/namespaces/default/deployments/d";
     let mut object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec_of("Deployment")});

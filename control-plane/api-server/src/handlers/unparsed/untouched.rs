@@ -1,4 +1,5 @@
-//! Cuts the objects and lists that a merge patch does not touch out of an object's JSON, and puts them back into the patched JSON.
+//! Cuts the nested objects and lists that a merge patch does not touch out of an object's JSON before patching, and puts them back
+//! afterwards. They then need not be parsed.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +7,11 @@ use api_machinery::scan;
 use serde_json::Value;
 use structural::Need;
 
-/// The JSON in the place of a value that was cut out. Unlike `null`, a string is neither pruned nor replaced by a default.
+/// The JSON that replaces a value that was cut out of an object to avoid parsing it. Unlike `null`, a string is neither pruned nor replaced
+/// by a default.
 const PLACEHOLDER: &[u8] = b"\"\"";
 
-/// The values that were cut out of a JSON object, by the names of its members.
+/// The values that were cut out of a JSON object because a merge patch does not touch them, keyed by member name.
 #[derive(Default)]
 pub(super) struct Untouched<'a>(BTreeMap<&'a [u8], Member<'a>>);
 
@@ -19,7 +21,9 @@ enum Member<'a> {
 }
 
 impl<'a> Untouched<'a> {
-    /// Cuts out the values that the merge `patch` does not name and that `need` allows. Returns them, and the remaining JSON.
+    /// Cuts values out of `json` so that they need not be parsed, and leaves placeholders in their place. A value is cut out if the merge
+    /// `patch` does not touch it and `need`, which is called with its path, allows that. Returns the values that were cut out, and the
+    /// remaining JSON.
     pub fn cut(json: &'a [u8], patch: &Value, need: &dyn Fn(&[&str]) -> Need) -> (Self, Vec<u8>) {
         let mut splice = Splice::new(json);
         let untouched = Self::cut_members(json, Some(patch), &mut Vec::new(), need, &mut splice);
@@ -67,7 +71,8 @@ impl<'a> Untouched<'a> {
         self.0.is_empty()
     }
 
-    /// Returns `json` with the values back in their places, or `None` if one of their placeholders is gone.
+    /// Returns `json` with the values that were cut out put back in place of their placeholders. Returns `None` if one of the placeholders
+    /// is missing.
     pub fn restore(&self, json: &[u8]) -> Option<Vec<u8>> {
         let mut splice = Splice::new(json);
         self.restore_members(json, &mut splice)?;
@@ -147,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_patch_of_the_remaining_json_gives_the_bytes_of_a_patch_of_all_of_it(old in object(), patch in object()) {
+        fn merge_patch_gives_the_same_bytes_if_untouched_fields_are_cut_out_first_and_put_back(old in object(), patch in object()) {
             let json = old.to_string();
             let (untouched, rest) = Untouched::cut(json.as_bytes(), &patch, &need);
             let patched = apply_merge_patch(&parse_stored(&rest).expect("JSON"), &patch).to_string();
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_restored_if_a_placeholder_is_gone() {
+    fn unparsed_json_parts_are_not_put_back_if_one_of_their_placeholders_is_gone() {
         let json = br#"{"a":{"x":[1],"y":2},"z":[3]}"#;
         let (untouched, rest) = Untouched::cut(json, &json!({"a": {"y": 3}}), &need);
         assert_eq!(rest, br#"{"a":{"x":"","y":2},"z":""}"#);

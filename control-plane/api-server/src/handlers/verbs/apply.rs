@@ -1,4 +1,5 @@
-//! apply: server-side apply, a patch that states what one manager wants and respects what others own.
+//! The handler of server-side apply: a patch that states the fields that one manager wants, and that respects the fields that other
+//! managers own.
 
 mod unchanged;
 

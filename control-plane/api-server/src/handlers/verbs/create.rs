@@ -1,4 +1,4 @@
-//! create: a new object, under its own name or one made from `generateName`.
+//! The handler of the verb `create`, which stores a new object under its own name or under a name generated from `generateName`.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/create.go`.
 
@@ -198,7 +198,8 @@ fn already_exists(resource: &Resource, name: &str, existing: Option<&CachedObjec
     status
 }
 
-/// Returns the object to store: the one in the admission attributes, unless admission was shown a converted copy.
+/// Returns the object to store. It is `stored` if that is set, which means that admission was given a converted copy. Otherwise it is the
+/// object in the admission `attributes`.
 fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) -> &'a mut Value {
     match stored {
         Some(object) => object,

@@ -1,7 +1,8 @@
-//! Requests for custom resources: each is answered under a CRD that is at least as new as the request, on every server.
+//! Runs requests for custom resources so that, on every API server, a request is handled with a CRD that includes all changes made before
+//! the request arrived.
 //!
-//! A write to the store carries that condition itself (`write::put`). Every other outcome (a read, a rejection, a dry run, a write
-//! that changes nothing) is checked afterwards, and the request starts again if the CRD was outdated.
+//! A write to the store succeeds only if the CRD is still current (`write::put`). For every other outcome (a read, a rejection, a dry run,
+//! a write that changes nothing) the CRD is checked afterwards, and the request is run again if the CRD was outdated.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! delete: one object, with preconditions.
+//! Handles the `delete` verb, which deletes one object if the request's preconditions hold.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/delete.go`.
 

@@ -10,7 +10,7 @@ use crate::endpoints::{Context, Response, render};
 use crate::handlers::Core;
 use crate::registry::Resource;
 
-/// Objects that are deleted at the same time, so that the store can flush them together.
+/// The number of objects that are deleted concurrently, so that the store can flush their deletions to disk together.
 const CONCURRENT: usize = 32;
 
 fn unchecked(_: &Value) -> Result<(), Status> {

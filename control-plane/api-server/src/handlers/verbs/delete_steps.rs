@@ -1,5 +1,5 @@
-//! Decides whether a delete removes an object at once, after a grace period, or once its finalizers are gone. The decisions are pure; the
-//! module also carries out the final step.
+//! Decides whether a delete removes an object at once, after a grace period, or once its finalizers are gone. These decisions do no I/O.
+//! The module also carries out the final step of a deletion.
 
 use std::sync::Arc;
 
@@ -145,7 +145,8 @@ fn set_deletion(object: &mut Value, now: Timestamp, seconds: i64) {
     object.set(&["metadata", "deletionGracePeriodSeconds"], seconds);
 }
 
-/// Marks an object without grace period as being deleted.
+/// Marks an object that has no grace period as being deleted: sets its `deletionTimestamp` and raises its generation, unless it is already
+/// marked, and sets `deletionGracePeriodSeconds` to zero.
 fn mark(object: &mut Value, now: Timestamp) {
     if !object.is_being_deleted() {
         if object.generation() > 0 {
@@ -223,7 +224,8 @@ fn namespace_step(mut namespace: Value, now: Timestamp) -> Step {
     Step::Nothing
 }
 
-/// Returns whether an update has removed the last thing that a terminating object was waiting for.
+/// Returns whether the update from `old` to `object` leaves a terminating object without finalizers and without a grace period, so that it
+/// can be removed.
 pub(super) fn is_finished(resource: &Resource, object: &Value, old: &Value) -> bool {
     if !old.is_being_deleted() || object.finalizers().next().is_some() {
         return false;
@@ -254,7 +256,7 @@ pub(super) async fn finish(
     write::delete(core, cx, resource, current, extra_ops).await
 }
 
-/// Carries out the step that was decided for a delete.
+/// Executes the `step` that was chosen for a delete request: it removes the object, marks it for deletion, or leaves it unchanged.
 pub(super) async fn carry_out(
     core: &Core,
     cx: &Context,

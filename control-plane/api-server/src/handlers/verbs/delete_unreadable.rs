@@ -1,5 +1,6 @@
-//! delete with `ignoreStoreReadErrorWithClusterBreakingPotential`: removes a stored value that is no object or fails decryption. Such a value
-//! is invisible, but it keeps its name from being used. Finalizers and admission are skipped, because they need the object.
+//! Handles a delete request with `ignoreStoreReadErrorWithClusterBreakingPotential`, which removes a stored value that cannot be decoded or
+//! decrypted. Clients cannot see such a value, but it keeps its name from being used. Finalizers and admission are skipped, because they
+//! need the object.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/generic/registry/corrupt_obj_deleter.go`.
 
@@ -17,7 +18,7 @@ use crate::registry::Resource;
 use crate::storage::errors::from_store;
 use crate::storage::store::{Compare, Op, Txn};
 
-/// The verb that a user needs in addition to `delete`.
+/// The verb that a user must be authorized for, in addition to `delete`, to delete an object that cannot be read.
 const PERMISSION: &str = "unsafe-delete-ignore-read-errors";
 
 pub(super) async fn run(
@@ -67,7 +68,8 @@ pub(super) async fn run(
     render::value(cx, StatusCode::OK, &status)
 }
 
-/// Rejects the options that cannot be obeyed without the object.
+/// Rejects the delete options that cannot be honoured when the stored object is unreadable: a propagation policy, orphaning, a grace period
+/// and preconditions.
 fn check_options(options: &DeleteOptions) -> Result<(), Status> {
     let has_preconditions = options.uid.is_some() || options.resource_version.is_some();
     let others = [

@@ -1,4 +1,4 @@
-//! get: one object, from the cache.
+//! The handler of the verb `get`, which serves one object from the watch cache.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/get.go`.
 

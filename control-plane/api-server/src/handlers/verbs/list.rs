@@ -1,4 +1,4 @@
-//! list: objects of a kind at one revision, in pages where asked for.
+//! Handles the `list` verb, which returns the objects of a kind at one revision. The result is paginated if the client asks for that.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ struct Wire {
 pub(super) struct ContinueToken {
     /// The revision of the list, or `None` if that revision has expired and the list continues with the latest state.
     pub revision: Option<u64>,
-    /// The first key that may follow, relative to the list's scope.
+    /// The key at which the next page of the list starts, relative to the list's scope.
     pub start: String,
 }
 

@@ -195,7 +195,7 @@ impl Patch {
     }
 }
 
-/// A value as Go prints it with `%+v`.
+/// Formats a value as Go prints it with `%+v`.
 fn go_text(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
@@ -223,7 +223,7 @@ mod tests {
     use super::go_text;
 
     #[test]
-    fn values_are_shown_as_go_prints_them() {
+    fn json_values_are_formatted_like_go_maps_and_slices() {
         let value = json!({"spec": {"replicas": "two", "a": [1, null, true]}});
         assert_eq!(
             go_text(&value),

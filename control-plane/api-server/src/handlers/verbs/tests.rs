@@ -71,7 +71,7 @@ async fn update_or_patch_permission_does_not_allow_creating_an_object() {
 }
 
 #[tokio::test]
-async fn no_subresource_creates_a_missing_object() {
+async fn a_request_to_a_subresource_never_creates_a_missing_object() {
     let cluster = Cluster::start().await;
     let kinds = api_machinery::KindTable::builtin();
     let mut tried = 0;

@@ -32,19 +32,22 @@ pub(super) const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
 pub(crate) enum UpdatePath {
     /// The whole object, except its status if that is a subresource.
     Main,
-    /// The same fields as `Main`, changed through a body that holds only a part of the object (`scale`).
+    /// An update that may change the same fields as `Main`, but whose request body holds only a part of the object, as for the `scale`
+    /// subresource.
     Body(&'static Body),
     Status,
-    /// The fields that a subresource with its own update rules allows to change.
+    /// Only the fields that the given subresource allows to change. Such a subresource has its own update rules.
     Part(&'static SubresourceUpdate),
-    /// Any field of a pod, changed by the server itself for a request that admission has already checked as such (a binding, an eviction).
+    /// An update of any field of a pod that the server itself makes for a binding or an eviction. Admission has already checked that
+    /// original request.
     Admitted,
 }
 
-/// A subresource's body that represents a part of its object. Admission sees this body in place of the object.
+/// The functions that convert between an object and the body of a subresource that represents a part of it. Admission sees that body in
+/// place of the object.
 pub(crate) struct Body {
     pub of: fn(&Resource, &Value) -> Result<Value, Status>,
-    /// Returns the object with the values of a subresource's body applied.
+    /// A function that applies the request body of a subresource update to the whole object, and returns the updated object.
     pub set: fn(&Resource, &Value, &Value) -> Result<Value, Status>,
 }
 
@@ -54,7 +57,8 @@ impl UpdatePath {
         !matches!(self, Self::Admitted)
     }
 
-    /// Removes from a client's object the changes that this path discards, so that no field manager comes to own them.
+    /// Returns the client's `object` without the changes that this kind of update discards, so that no field manager comes to own those
+    /// fields. `current` is the stored object.
     pub fn narrowed(self, object: Value, current: &Value) -> Value {
         let Self::Part(part) = self else {
             return object;
@@ -69,22 +73,24 @@ impl UpdatePath {
 type Make<'a> = &'a (dyn Fn(&Value) -> Result<Value, Status> + Send + Sync);
 type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
 
-/// A function that computes the new object from the current one, both in the served version. It is called again after a conflict, and when
-/// conversions have arrived.
+/// A function that computes the new object from the current one, both in the served version. It is called again after a conflict, and after
+/// the version conversions that it needs for `managedFields` have become available.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// A change whose result does not depend on the parts that stay [`Unparsed`].
+    /// A change whose result does not depend on the parts of the stored object that are left as JSON text (see [`Unparsed`]).
     Update(Make<'a>),
-    /// Like `Update`, for a change that applies this merge patch. What the patch does not name may stay unparsed too.
+    /// Like `Update`, for a change that applies the given merge patch. In addition, the fields of the object that the patch does not
+    /// mention may stay unparsed.
     MergePatch(Make<'a>, &'a Value),
-    /// A change that may read or partly edit the parts that could otherwise stay unparsed.
+    /// A change that may read or partly edit the parts of the object that could otherwise stay unparsed JSON text.
     Edit(Make<'a>),
     /// A server-side apply, which updates `managedFields` itself.
     Apply(Merge<'a>),
 }
 
 impl<'a> Change<'a> {
-    /// Returns the function of a change that allows unparsed parts, and the patch to pass to [`Unparsed::split`].
+    /// Returns the function that builds the new object, and the patch to pass to [`Unparsed::split`]. Returns `None` if this kind of change
+    /// cannot work on a partly unparsed object.
     fn on_unparsed(
         self,
         resource: &Resource,
@@ -217,13 +223,13 @@ struct Draft<'a> {
     served_old: Arc<Value>,
     object: Value,
     unparsed: Unparsed<'a>,
-    /// Whether the unparsed `managedFields` are those of the old object.
+    /// Whether the update leaves the `managedFields` that were not parsed the same as in the old object.
     same_owners: bool,
 }
 
 impl<'a> Draft<'a> {
-    /// Builds the draft while keeping unread parts as text. Returns `None` if that is not possible, and also after an error, whose message
-    /// may need the whole object.
+    /// Builds the draft without parsing the parts of the object that the update does not read, which stay JSON text. Returns `None` if that
+    /// is not possible. It also returns `None` after an error, because the error's message may need the fully parsed object.
     fn unparsed(
         cx: &Context,
         resource: &Resource,

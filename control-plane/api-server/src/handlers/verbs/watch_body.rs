@@ -28,7 +28,7 @@ use crate::storage::errors::from_store;
 
 /// How often an idle watch reports its revision, where bookmarks are allowed.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// A last bookmark is sent this long before the watch ends.
+/// How long before the end of a watch its last bookmark is sent.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// The approximate size of the chunks into which several waiting events are joined.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -43,7 +43,7 @@ pub(crate) struct WatchForm {
     resource: Arc<Resource>,
     accepted: Accepted,
     include_object: String,
-    /// The key of this form among the encodings that an event caches.
+    /// The key under which a watch event caches its encoding in this version and format.
     id: u64,
 }
 
@@ -312,8 +312,8 @@ impl WatchBody {
         }
     }
 
-    /// Handles the watch's timer: it ends the watch at its deadline, and otherwise returns pending events, or a bookmark if that would skip
-    /// no event.
+    /// Handles the expiry of the watch's timer. If the watch has reached its deadline, this ends it. Otherwise it returns the pending
+    /// events, or else a bookmark, provided that the bookmark would not skip an event.
     fn due(&mut self) -> Option<Bytes> {
         if Instant::now() >= self.deadline {
             self.ended = true;

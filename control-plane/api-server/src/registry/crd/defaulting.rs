@@ -46,7 +46,7 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
 /// One defaulting pass over the objects of a resource.
 pub(crate) struct Defaulting<'v> {
     version: &'v Version,
-    /// Bytes that the objects may still grow by.
+    /// The number of bytes by which defaulting may still enlarge the objects.
     budget: Cell<usize>,
 }
 
@@ -92,7 +92,7 @@ mod tests {
     use crate::storage::store::Entry;
 
     #[test]
-    fn defaults_are_added_within_the_budget() {
+    fn crd_defaults_are_added_to_cached_objects_only_until_the_byte_limit_is_reached() {
         let text = json!({"type": "string", "default": "x".repeat(100)});
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"text": text}}});
         let versions = json!([{"name": "v2", "storage": true, "schema": schema}]);

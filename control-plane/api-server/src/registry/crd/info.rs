@@ -176,7 +176,8 @@ impl CrdInfo {
         self.served.iter().filter_map(|r| r.view.as_ref())
     }
 
-    /// Reuses the converted caches (views) of the CRD's previous state, if its watches continue. This state must not be shared yet.
+    /// Reuses the views, which are caches of converted objects, from the `previous` revision of the CRD. It does nothing unless the watches
+    /// of `previous` continue with this revision. It must be called before `self` is shared.
     pub fn inherit_views(&mut self, previous: &Self) {
         if !previous.hands_watches_to(self) {
             return;

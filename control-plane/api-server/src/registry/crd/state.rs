@@ -47,7 +47,7 @@ impl CrdState {
         self.is_outdated.load(Ordering::Acquire)
     }
 
-    /// The newest revision of the CRD that is known to define the same resources.
+    /// Returns the newest store revision at which the CRD is known to still define the same resources as in this state.
     pub fn revision(&self) -> Revision {
         self.revision.load(Ordering::Acquire)
     }
@@ -60,10 +60,11 @@ impl CrdState {
         }
     }
 
-    /// Waits until the newest state of this CRD in the cache is served. Changes of other CRDs cost no time.
+    /// Waits until the API serves the newest cached state of this CRD. Changes of other CRDs do not cause a wait.
     ///
     /// # Errors
-    /// 504 where this takes too long.
+    ///
+    /// Returns 504 if the wait takes too long.
     pub async fn settle(&self, registry: &Registry, caches: &Caches) -> Result<(), Status> {
         let name = String::from_utf8_lossy(&self.key[PREFIX.len()..]);
         let cached = caches.at_prefix(PREFIX).get(&name);

@@ -25,15 +25,16 @@ use crate::storage::store::{Entry, Revision, StoreEvent};
 
 /// The maximum number of objects in one call to the conversion webhook.
 const BATCH: usize = 500;
-/// The maximum size of the objects in one call, so that the response stays within its limits of bytes and values. A single object may be
-/// larger.
+/// The maximum total size in bytes of the objects in one call to the conversion webhook. It keeps the response within the limits on its
+/// size and its number of JSON values. A call with a single object may be larger.
 const BATCH_BYTES: usize = 512 << 10;
 /// The delay before a failed webhook call is retried. A waiting request triggers the retry sooner.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How long the view of a deleted CRD may take to catch up with the deletions of the objects.
 const LAST_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The cached objects of a custom resource in a version that a webhook converts from the stored objects.
+/// A cache of a custom resource's objects in a version other than the stored one. A conversion webhook converts the stored objects to that
+/// version.
 pub(crate) struct View {
     /// The objects in this version.
     pub cache: Arc<KindCache>,
@@ -46,7 +47,7 @@ pub(crate) struct View {
     revision: Arc<AtomicU64>,
     progress: watch::Sender<Progress>,
     is_started: AtomicBool,
-    /// Notified when a request waits for the view.
+    /// Notified when a request is waiting for this cache of webhook-converted objects.
     asked: Notify,
     ended: CancellationToken,
 }
@@ -88,8 +89,8 @@ impl View {
         self.cache.end_watches();
     }
 
-    /// Stops the view of a deleted CRD once its watches have got the deletions of the objects. A webhook that fails or hangs delays that
-    /// by [`LAST_CHANGE_TIMEOUT`] at most.
+    /// Stops the view of a deleted CRD once its watches have received the deletions of all objects. A conversion webhook that fails or
+    /// hangs delays the stop by at most [`LAST_CHANGE_TIMEOUT`].
     pub fn end_after_last_change(self: &Arc<Self>) {
         if !self.is_started.load(Ordering::Acquire) {
             return self.end();
@@ -231,7 +232,8 @@ impl View {
         }
     }
 
-    /// Converts changes and applies them to the view's cache. Returns `false` if they became stale while the conversion was failing.
+    /// Converts changes to the view's version and applies them to its cache. Returns `false` if the changes became stale while a failing
+    /// conversion was being retried.
     async fn take(&self, changes: Vec<Change>) -> bool {
         let (mut existing, mut events) = (Vec::new(), Vec::new());
         for change in changes {

@@ -1,4 +1,5 @@
-//! Documents that describe a snapshot: made when they are first asked for, and kept with it.
+//! Caches the documents that describe a snapshot of the resource registry. Each document is built when it is first requested, and is kept
+//! as long as the snapshot.
 
 use std::collections::HashMap;
 
@@ -17,7 +18,8 @@ pub(crate) struct Document {
     pub hash: [u8; 32],
 }
 
-/// The cached documents by name, each with the state number for which it was built.
+/// The cached documents, keyed by name. Each is stored with the `state` value that the caller passed when it was built, so that it is
+/// rebuilt when that value changes.
 #[derive(Default)]
 pub(super) struct Documents(Mutex<HashMap<String, (u64, Document)>>);
 

@@ -1,5 +1,5 @@
-//! Decides when a client must reconnect: shortly before its certificate expires, when it has a renewed one. Otherwise a client that never
-//! loses its connection would keep using an expired certificate forever.
+//! Decides when a client must reconnect. That is shortly before its certificate expires, by which time the client should have a renewed
+//! certificate. Otherwise a client that never loses its connection would keep using an expired certificate forever.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,9 +8,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The percentage of a certificate's lifetime after which its holder is assumed to have renewed it. Kubelets renew at 70 to 90 percent.
 const RENEWED_AFTER_PERCENT: u64 = 95;
-/// The cap on a certificate's lifetime in this calculation, because the masters' own certificates are backdated by decades.
+/// The maximum certificate lifetime, in seconds, that is assumed when computing when a client must reconnect. The cap is needed because the
+/// masters' own certificates are backdated by decades.
 const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
-/// The interval at which the wall clock is read, because it may jump. Also the lifetime of a connection with an expired certificate.
+/// The interval at which the wall clock is read again while waiting, because the clock may jump. It is also how long a connection lasts if
+/// its client certificate has already expired.
 const POLL: Duration = Duration::from_secs(5);
 
 /// Returns when the client should have renewed its certificate or, if that time has passed, when the certificate expires. Returns `None`
@@ -45,7 +47,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     #[test]
-    fn a_connection_lasts_nearly_as_long_as_its_certificate() {
+    fn client_must_reconnect_shortly_before_its_certificate_expires() {
         let mut params = CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(2026, 1, 1);
         params.not_after = rcgen::date_time_ymd(2026, 4, 11);

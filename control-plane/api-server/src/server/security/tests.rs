@@ -210,7 +210,7 @@ async fn callers_are_authenticated_and_authorized() {
 }
 
 #[tokio::test]
-async fn a_pod_passes_all_admission_and_its_node_may_read_its_secrets() {
+async fn pod_is_admitted_by_all_plugins_and_its_node_may_read_the_secrets_that_the_pod_uses() {
     let cluster = Cluster::start().await;
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});

@@ -98,7 +98,7 @@ impl CacheEvent {
         }
     }
 
-    /// The event as one line of a watch in the storage version.
+    /// Returns the event as one line of a watch response, with the object in its storage version.
     pub fn line(&self, event_type: EventType) -> Bytes {
         let make = || {
             self.object(event_type)
@@ -121,14 +121,14 @@ impl CacheEvent {
         bytes
     }
 
-    /// Bytes that this event alone may hold in memory.
+    /// Returns an estimate of the bytes of memory that are held only because of this event.
     pub fn weight(&self) -> usize {
         self.weight
     }
 }
 
-/// Estimates the memory that an event holds. The current object is in the cache anyway, but watchers get a copy of it. An object that was
-/// read as protobuf before the change is expected to be read that way again.
+/// Estimates the memory that an event holds, in bytes. The current object counts although it is in the cache anyway, because watchers get a
+/// copy of it. If the previous object was read as protobuf, the estimate includes a protobuf encoding of the current one too.
 fn weight(current: Option<&CachedObject>, previous: Option<&CachedObject>) -> usize {
     let json = |object: Option<&CachedObject>| object.map_or(0, |o| o.json_len());
     let protobuf = previous.and_then(CachedObject::known_protobuf_lengths);

@@ -1,7 +1,7 @@
 //! Feeds all caches from one watch on the store, and reports their revision.
 //!
-//! At the start the state of a little while ago is loaded and the changes since are replayed, so that watches of clients
-//! survive a restart of the server.
+//! At startup, it loads the state at a slightly older revision and replays the changes since then, so that clients can resume their watches
+//! after a restart of the server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -25,9 +25,10 @@ use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::scope::ReadRevision;
 use crate::storage::store::{KeyRange, Revision, Store, StoreError, StoreEvent};
 
-/// The number of most recent revisions that are replayed at startup.
+/// The number of most recent store revisions that the watch caches replay at startup.
 const PREHISTORY_REVISIONS: Revision = 1000;
-/// The number of Secrets per range read. Secrets are often large, and a whole range stays in memory until it is packed.
+/// The number of Secrets that are fetched in one range read. Secrets are often large, and the whole response stays in memory until it has
+/// been converted to the cache's compact form.
 const SECRETS_PER_RANGE: usize = 100;
 /// How long the feed waits before it retries an unavailable store.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -40,11 +41,11 @@ pub(crate) struct Caches {
     pub parsed: Parsed,
     /// The caches by key prefix. A custom resource's cache is created when its first key or reader appears.
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
-    /// The prefixes of built-in kinds.
+    /// The store key prefixes of the built-in kinds.
     built_in: BTreeSet<String>,
-    /// A revision after which no key has changed under any prefix that has no cache yet.
+    /// The revision at which a newly created cache starts. No key under a prefix that has no cache has changed after this revision.
     loaded: AtomicU64,
-    /// A copy of `applied`, for readers that do not wait.
+    /// The store revision that the caches have reached. It is a copy of `applied`, for readers that do not need to wait for a revision.
     revision: Arc<AtomicU64>,
     /// The oldest revision whose state has not been compacted.
     oldest: AtomicU64,
@@ -64,7 +65,7 @@ pub(crate) enum FeedError {
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Caches {
-    /// Empty caches for every stored kind of the table of built-in kinds.
+    /// Creates an empty cache for each built-in kind in `table` that is kept in the store.
     pub fn new(store: Arc<dyn Store>, table: &KindTable) -> Self {
         let revision = Arc::new(AtomicU64::new(0));
         let mut kinds = BTreeMap::new();
@@ -96,13 +97,13 @@ impl Caches {
         }
     }
 
-    /// The cache of the kind with this key prefix (with its slash).
+    /// Returns the cache of the kind whose store keys begin with `prefix`, which includes the trailing slash.
     pub fn by_prefix(&self, prefix: &str) -> Option<Arc<KindCache>> {
         self.kinds.read().get(prefix).cloned()
     }
 
-    /// Returns whether objects under this key prefix would be stored among those of a built-in kind. The group of a custom resource always
-    /// contains a dot.
+    /// Returns whether a custom resource may not use this key prefix, because its objects would be stored among those of a built-in kind.
+    /// Prefixes are told apart by the group, which always contains a dot for a custom resource.
     pub fn is_reserved(&self, prefix: &str) -> bool {
         let is_custom = custom_resource(&format!("{prefix}a")).is_some();
         !is_custom || self.built_in.contains(prefix)
@@ -204,7 +205,7 @@ impl Caches {
         done
     }
 
-    /// Whether the state at a revision can still be served.
+    /// Returns whether the caches can still serve the state at `revision`.
     pub fn remembers(&self, revision: Revision) -> bool {
         revision >= self.oldest.load(Ordering::Acquire)
     }
@@ -375,7 +376,8 @@ pub(crate) fn custom_prefix(group: &str, plural: &str) -> String {
     format!("{STORAGE_ROOT}/{group}/{plural}/")
 }
 
-/// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, after the plural. Only the groups of custom resources contain a dot.
+/// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, after the plural. Returns `None` for other keys. They can be told apart
+/// because only the keys of custom resources have a group with a dot.
 fn custom_resource(key: &str) -> Option<(&str, &str)> {
     let below = key.strip_prefix(STORAGE_ROOT)?.strip_prefix('/')?;
     let (group, rest) = below.split_once('/')?;

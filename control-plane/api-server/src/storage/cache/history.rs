@@ -12,14 +12,16 @@ use crate::storage::store::Revision;
 const EVENTS_LIMIT: usize = 8192;
 /// The maximum size of the objects in one kind's history, once it has more than [`EVENTS_RETAINED`] changes.
 const BYTES_LIMIT: usize = 4 << 20;
-/// The extra history size allowed per object of the kind. A list of a large kind takes longer, and a watch must still be able to follow it.
+/// The extra bytes of watch history that are allowed for each object of the kind. Listing a kind with many objects takes longer, and a
+/// watch must still be able to start at the list's revision afterwards.
 const BYTES_PER_OBJECT: usize = 256;
 /// The number of changes that are kept even beyond the byte limit, and after a compaction.
 const EVENTS_RETAINED: usize = 128;
-/// The number of bytes by which the retained changes may exceed the byte limit. Without it, objects of a megabyte would take hundreds of
-/// megabytes per kind.
+/// The number of bytes by which a kind's watch history may exceed its byte limit in order to retain its most recent changes. Without this
+/// cap, objects of a megabyte would take hundreds of megabytes per kind.
 const RETAINED_BYTES: usize = 4 << 20;
-/// The maximum size of the changes that are retained after a compaction, which an idle kind keeps indefinitely.
+/// The maximum size in bytes of the old changes that a kind's history retains after a compaction. It is limited because a kind without
+/// further writes keeps them indefinitely.
 const COMPACTED_BYTES: usize = 256 << 10;
 
 /// Recent changes, oldest first.
@@ -56,8 +58,8 @@ impl History {
         self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
-    /// Drops changes up to `revision`, except for a few retained ones. A kind with no `objects` retains none, because its CRD may have been
-    /// deleted.
+    /// Drops the changes up to `revision`, but retains a few of the newest. `objects` is the kind's current number of objects. If it is 0,
+    /// no changes are retained, because the kind's CRD may have been deleted.
     pub fn compact(&mut self, revision: Revision, objects: usize) {
         let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
         let is_old = |history: &Self| history.events[0].revision <= revision;

@@ -1,5 +1,5 @@
-//! Shares the objects that readers hold after a read from the store. Further readers get the same copies, so that many slow lists and
-//! watches use the memory of one.
+//! Shares the objects that readers have read from the store and still hold. Other readers get the same copies, so that many slow lists and
+//! watches together use no more memory than a single one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

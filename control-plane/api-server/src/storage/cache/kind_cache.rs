@@ -41,7 +41,8 @@ struct State {
     history: History,
     /// Revision of the newest change.
     changed: Revision,
-    /// The revision at which the cached objects were last rewritten to differ from their stored form.
+    /// The revision at which the cached objects were last replaced by rewritten forms that differ from the stored ones. A client that
+    /// listed before this revision must list again.
     renewed: Revision,
 }
 
@@ -57,7 +58,7 @@ pub(crate) struct Selected {
     pub remaining: Option<usize>,
 }
 
-/// The page of a scope that a list returns. The default is the whole scope.
+/// Selects the page of objects that a list returns from its `Scope`. The default value selects all objects of the scope.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Page {
     /// The key at which the page begins, as [`Keys::starting_at`](crate::storage::scope::Keys::starting_at) expects it.
@@ -109,7 +110,8 @@ impl KindCache {
         }))
     }
 
-    /// Returns the first key that is preceded by `count` objects, or by objects that total at least `bytes`.
+    /// Returns the first key among `keys` that is preceded by `count` objects, or by objects whose sizes total at least `bytes`. Returns
+    /// `None` if there is no such key.
     pub(super) fn key_after(&self, keys: &Keys, count: usize, bytes: usize) -> Option<String> {
         let mut before = 0;
         for (at, (key, size)) in self.state.read().objects.keys(keys).enumerate() {
@@ -125,7 +127,7 @@ impl KindCache {
         self.state.read().objects.keys(keys).count()
     }
 
-    /// The objects among the keys that are bound to a node.
+    /// Returns the objects in the key range `keys` that are bound to the node `node`.
     pub fn on_node(&self, keys: &Keys, node: &str) -> Vec<Arc<CachedObject>> {
         let state = self.state.read();
         let candidates = state.objects.candidates(keys, Some(node));
@@ -149,7 +151,8 @@ impl KindCache {
         self.changes.clone()
     }
 
-    /// The objects that changed since [`Self::changed`] was `revision`, or all objects if the history is too short.
+    /// Returns the objects that have changed since `revision`, which is an earlier result of [`Self::changed`]. Returns all objects if
+    /// `revision` is `None` or the cache's history does not reach back to it.
     pub fn changed_since(&self, revision: Option<Revision>) -> ChangedObjects {
         let state = self.state.read();
         let everything = Scope::everything();
@@ -183,14 +186,15 @@ impl KindCache {
         self.state.read().objects.len()
     }
 
-    /// Returns the revision at which the history begins, if the cache holds neither objects nor changes.
+    /// Returns the revision at which the cache's change history begins, if the cache holds no objects and its history holds no changes.
+    /// Otherwise returns `None`.
     pub(super) fn empty_since(&self) -> Option<Revision> {
         let state = self.state.read();
         let is_empty = state.objects.len() == 0 && state.history.after(0).next().is_none();
         is_empty.then(|| state.history.since())
     }
 
-    /// Every object of a scope, as it is now.
+    /// Returns all objects that `scope` selects, in their current state.
     pub fn all(&self, scope: &Scope) -> Vec<Arc<CachedObject>> {
         self.select(scope, &Page::default()).objects
     }
@@ -307,8 +311,8 @@ impl KindCache {
         self.watchers.lock().close();
     }
 
-    /// Rewrites the cached objects with `form`. This does not count as a change, so no watcher is notified, but earlier revisions can no
-    /// longer be read or resumed from.
+    /// Replaces each cached object with the result of `form`, unless that is `None`. No watcher is notified, because this does not count as
+    /// a change. Afterwards, reads and watches can no longer start at earlier revisions.
     pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
         let objects = self.all(&Scope::everything());
         let renewed: Vec<_> = objects
@@ -330,7 +334,8 @@ impl KindCache {
         state.renewed = since;
     }
 
-    /// The revision of the last [`Self::renew`]. A client that has listed before it must list again.
+    /// Returns the revision at which [`Self::renew`] last rewrote the cached objects. A client that listed at an earlier revision must list
+    /// again.
     pub(super) fn renewed(&self) -> Revision {
         self.state.read().renewed
     }
@@ -347,7 +352,7 @@ impl KindCache {
         self.watchers.lock().close();
     }
 
-    /// Applies changes, all of those at a revision at once, and notifies the watchers.
+    /// Applies the store's changes to the cache, and notifies the watchers. Changes with the same revision become visible together.
     pub fn apply(&self, changes: &[StoreEvent]) {
         let mut state = self.state.write();
         let events: Vec<Arc<CacheEvent>> = changes
@@ -388,7 +393,7 @@ impl KindCache {
         }
     }
 
-    /// Returns the revision up to which the locked state is current.
+    /// Returns the revision up to which `state`, the locked content of this cache, includes all changes.
     fn exact(&self, state: &State) -> Revision {
         self.revision.load(Ordering::Acquire).max(state.changed)
     }

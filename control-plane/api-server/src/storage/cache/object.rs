@@ -23,7 +23,8 @@ pub(super) const NODE_FIELD: &str = "spec.nodeName";
 /// The key and value of a label.
 type Label = (Box<str>, Box<str>);
 
-/// A field that a selector has asked for, in a list that is read without a lock. A kind has only a few selectable fields.
+/// The cached value of an object's field that a field selector has used. It is a node of a linked list that is read without a lock. The
+/// list is short, because a kind has only a few selectable fields.
 #[derive(Debug)]
 struct ExtractedField {
     path: Box<str>,
@@ -39,7 +40,7 @@ pub(crate) struct CachedObject {
     /// The object's JSON, without the values that were moved to `packed`.
     text: Bytes,
     packed: Option<Box<Packed>>,
-    /// Where the digits of the resourceVersion are in the JSON.
+    /// The offset and the length of the resourceVersion's digits in the JSON.
     version_at: (u32, u8),
     /// The offset in the JSON of the first member after `kind` and `apiVersion`.
     untyped_at: u32,
@@ -150,13 +151,14 @@ impl CachedObject {
         Some(&labels[at].1)
     }
 
-    /// Returns the names and the JSON of those of the `members` that the object's metadata has.
+    /// Returns the name and the raw JSON of each field of the object's `metadata` that is listed in `members`.
     pub(super) fn metadata(&self, members: &[&str]) -> impl Iterator<Item = (&[u8], &[u8])> {
         let all = scan::members(scan::from(&self.text, &["metadata"]).unwrap_or_default());
         all.filter(move |(name, _)| members.iter().any(|member| member.as_bytes() == *name))
     }
 
-    /// The text of the scalar at a path (dots between names). It is extracted only once, because the feed asks for it for each watcher.
+    /// Returns the text of the scalar field at the dot-separated `path`. The value is extracted once and then cached, because it is
+    /// requested once for each watcher when a change is dispatched.
     pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
         if path == NODE_FIELD {
             return self.node();
@@ -177,7 +179,7 @@ impl CachedObject {
         field.value.as_deref().map(Cow::Borrowed)
     }
 
-    /// The text of [`NODE_FIELD`].
+    /// Returns the value of the object's [`NODE_FIELD`], `spec.nodeName`, if it has one.
     pub fn node(&self) -> Option<Cow<'_, str>> {
         let find = || {
             let raw = scan::find(&self.text, &["spec", "nodeName"])?;
@@ -194,7 +196,8 @@ impl CachedObject {
         self.protobuf_or(|| self.encode())
     }
 
-    /// Like [`Self::protobuf`], for an object that was just written, whose writer may have had it encoded.
+    /// Like [`Self::protobuf`], but for an object that was just written. It reuses the protobuf encoding that was made for the writer, if
+    /// there is one.
     pub fn recent_protobuf(&self) -> Cow<'_, ProtobufObject> {
         self.protobuf_or(|| super::recent_protobuf(&self.json()))
     }
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_version_is_inserted_replaced_and_removed() {
+    fn cached_object_json_has_the_resource_version_of_the_requested_revision() {
         let stored = r#"{"kind":"Pod","metadata":{"name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#;
         let pod = object(stored, 99);
         assert_eq!(
@@ -345,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_and_api_version_can_be_skipped_wherever_they_were_stored() {
+    fn cached_json_can_be_read_without_kind_and_api_version_whatever_their_stored_position() {
         for stored in [
             r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{}}"#,
             r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{}}"#,

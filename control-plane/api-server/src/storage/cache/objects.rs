@@ -1,4 +1,4 @@
-//! The present objects of one kind in key order, with their index.
+//! The current objects of one kind in a watch cache, sorted by key, with an optional index by node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use crate::storage::scope::Keys;
 /// The size assumed for an object of which only the key was read at startup.
 const UNKNOWN_SIZE: u32 = 64 << 10;
 
-/// How much of its kind a cache holds in memory.
+/// Which data a cache holds in memory about the objects of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
     Whole,
-    /// The objects, and an index by `spec.nodeName`.
+    /// The cache holds the whole objects, and also indexes them by `spec.nodeName`.
     ByNode,
     /// The cache holds only the keys and recent changes. The objects are read from the store.
     KeysOnly,

@@ -1,6 +1,6 @@
-//! The long values of a Secret, held without their base64 (ADR 0126).
+//! Stores the long values of a cached Secret in base64-decoded form, to save memory (ADR 0126).
 //!
-//! Helm encodes a release itself, and JSON encodes it again. Decoded twice, it takes 56 % of the memory.
+//! Helm encodes a release in base64, and the Secret's JSON encodes it again. After both encodings are removed, it takes 56 % of the memory.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,8 @@ use base64_simd::engine::Simd;
 use base64_simd::engine::general_purpose::PAD;
 use bytes::Bytes;
 
-/// The key prefix of Secrets, the only kind whose objects are packed.
+/// The key prefix of Secrets. They are the only kind whose objects the cache packs, which means that it holds their long values without
+/// base64 encoding.
 pub(super) const SECRETS_PREFIX: &str = "/registry/secrets/";
 /// The minimum length of a value that is packed. Shorter values stay base64 text.
 const SHORTEST_BYTES: usize = if cfg!(test) { 8 } else { 16 << 10 };
@@ -66,7 +67,8 @@ impl Packed {
         })
     }
 
-    /// Reassembles the original JSON from the packed values and `rest`.
+    /// Reassembles a Secret's original JSON: encodes the packed values as base64 again, and inserts them into `rest`, the JSON without
+    /// those values.
     pub fn join(&self, rest: &[u8]) -> Bytes {
         let (mut json, mut copied) = (Vec::with_capacity(self.json_len), 0);
         for value in &self.values {
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_helm_release_is_held_as_its_compressed_bytes() {
+    fn helm_release_is_cached_without_its_two_layers_of_base64() {
         let secret = json!({"data": {"release": BASE64.encode(BASE64.encode([0x8b; 900]))}});
         let (packed, rest) = Packed::split(secret.to_string().as_bytes()).unwrap();
         assert_eq!(rest, r#"{"data":{"release":""}}"#);

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::CachedObject;
 
-/// The objects that hold a parsed form.
+/// The list of cached objects that currently hold a parsed copy of their JSON, so that those copies can be dropped periodically.
 #[derive(Default)]
 pub(crate) struct Parsed(Mutex<Vec<Weak<CachedObject>>>);
 

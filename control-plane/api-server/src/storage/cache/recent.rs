@@ -1,7 +1,8 @@
-//! The protobuf encodings of the latest writes, which the response to a write shares with its watch events.
+//! Caches the protobuf encodings of the most recently written objects, so that the response to a write and its watch events share one
+//! encoding.
 //!
-//! The handler and the feed learn of a write at the same time, and either may be first. So an encoding is found by its JSON, and not through
-//! the cached object, which would also keep it when no watcher asks for protobuf.
+//! The request handler and the watch cache learn of a write at the same time, and either may be first. So an encoding is looked up by the
+//! object's JSON. It is not stored in the cached object, which would keep it even when no watcher asks for protobuf.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -10,15 +11,15 @@ use api_machinery::ProtobufObject;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The number of encodings that are remembered. It covers the writes that are committed together.
+/// The number of recent protobuf encodings that are kept. It is enough for all writes that are committed together.
 const ENCODINGS_LIMIT: usize = 64;
 /// The maximum size of the JSON of an object whose encoding is remembered.
 const JSON_BYTES_LIMIT: usize = 16 << 10;
 
-/// An encoding that is made by the first of its users.
+/// A shared protobuf encoding of an object, which is computed by the first reader that needs it.
 type Shared = Arc<OnceLock<ProtobufObject>>;
 
-/// The latest encodings with their JSON, newest first.
+/// The protobuf encodings of the most recently written objects, each with the object's JSON, newest first.
 static RECENT: Mutex<VecDeque<(Bytes, Shared)>> = Mutex::new(VecDeque::new());
 
 /// Returns the protobuf encoding of an object that was just written. It is empty if the bytes are not JSON.
@@ -51,7 +52,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_shared_encoding_equals_a_new_one(writes in prop::collection::vec(("ConfigMap|Secret", 1..4u8, 0..20u8), 1..100)) {
+        fn cached_protobuf_encoding_of_a_recent_write_equals_a_fresh_encoding(writes in prop::collection::vec(("ConfigMap|Secret", 1..4u8, 0..20u8), 1..100)) {
             for (kind, version, name) in writes {
                 let metadata = json!({"resourceVersion": version.to_string(), "name": format!("n{name}")});
                 let json = Bytes::from(json!({"kind": kind, "apiVersion": "v1", "metadata": metadata}).to_string());
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_equal_json_shares_an_encoding_and_only_the_latest_are_kept() {
+    fn encoding_is_shared_only_for_equal_json_and_only_the_latest_encodings_are_kept() {
         let mut recent = VecDeque::new();
         let mut get = |number: usize| shared(&mut recent, &format!("{number:03}").into());
         let first = get(0);

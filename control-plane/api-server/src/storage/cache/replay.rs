@@ -12,8 +12,8 @@ use super::{CacheEvent, Caches, Interest, KindCache, Watch};
 use crate::storage::scope::Scope;
 use crate::storage::store::{Entry, Revision, StoreError, StoreEvent};
 
-/// Revisions that are replayed at most for a watch of one object or of one node's pods. Thousands of these resume at once when a
-/// master fails, and a new list costs each of them far less than a scan of the store's history.
+/// The maximum number of revisions that are replayed to resume a watch of a single object or of one node's pods. Thousands of such watches
+/// resume at once when a master fails, and listing again costs each of them far less than a scan of the store's history.
 const NARROW_REPLAY_LIMIT: Revision = 1000;
 
 /// Why a watch cannot start at a revision.

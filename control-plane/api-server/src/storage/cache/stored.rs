@@ -1,7 +1,7 @@
-//! Reads from the store what a cache does not hold: Events, and states that are older than its history.
+//! Reads from the store what a watch cache does not hold: Events, and states that are older than the cache's history.
 //!
-//! The store counts every key of a range, regardless of the limit. So ranges are split into short ones at keys that the cache knows. The
-//! result does not depend on where they are split.
+//! The store counts every key of a range, regardless of the request's limit, which makes long ranges expensive. So a range is split into
+//! short ones at keys that the cache knows. The result does not depend on where it is split.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ impl Caches {
         Ok(entry.and_then(|entry| cache.object(&entry)))
     }
 
-    /// Reads a page of the scope's objects at `revision` from the store. Beyond the last range that was read, `remaining` counts the
-    /// objects that exist now.
+    /// Reads one page of the objects in `scope` at `revision` from the store instead of the cache. For the keys after the last range that
+    /// it read, the result's `remaining` counts the objects that exist now, and not those at `revision`.
     pub async fn select_stored(
         &self,
         cache: &KindCache,

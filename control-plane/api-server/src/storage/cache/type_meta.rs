@@ -1,5 +1,5 @@
-//! `kind` and `apiVersion` are the first members of every cached object, so that a list leaves them out of its items by starting
-//! each a few bytes later.
+//! Keeps `kind` and `apiVersion` as the first members of every cached object's JSON. A list response can then omit them from its items by
+//! skipping the first bytes of each item.
 
 use api_machinery::scan;
 
@@ -7,7 +7,8 @@ fn is_type_meta(name: &[u8]) -> bool {
     matches!(name, b"kind" | b"apiVersion")
 }
 
-/// Returns the offset of the first member other than `kind` and `apiVersion`, or `None` if either of those two comes after it.
+/// Returns the byte offset of the JSON object's first member other than `kind` and `apiVersion`. Returns `None` if `kind` or `apiVersion`
+/// comes after that member.
 pub(super) fn end(json: &[u8]) -> Option<usize> {
     let mut members = scan::members(json).enumerate();
     let (before, (name, _)) = members.find(|(_, (name, _))| !is_type_meta(name))?;

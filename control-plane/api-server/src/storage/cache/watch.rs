@@ -15,20 +15,22 @@ use crate::storage::store::Revision;
 /// A running watch. Dropping it ends it.
 pub(crate) struct Watch {
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
-    /// The revision at which `existing` is the complete state. `None` once that was sent, or if no initial events were requested.
+    /// The revision at which the initial objects in `existing` are the complete state. It is `None` once the client has been told that the
+    /// initial events are complete, or if it requested none.
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
-    /// Changes from the store, which come before those of the watcher.
+    /// The older changes that are replayed from the store when the watch resumes from a revision that the cache no longer has. They are
+    /// sent before the live changes from `watcher`.
     replay: Option<Batches>,
-    /// Why the replay has failed, until that is reported.
+    /// The error with which the replay of changes from the store has failed. It is kept until the watch has reported it.
     failure: Option<ResumeError>,
 }
 
 /// One item that a watch sends.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// An object that was there when the watch began.
+    /// An object that already existed when the watch began.
     Exists(Arc<CachedObject>),
     /// Marks the end of the initial objects, which are the complete state at this revision.
     Complete(Revision),

@@ -19,9 +19,9 @@ use crate::storage::store::Revision;
 const QUEUE_LIMIT: usize = 8192;
 /// The maximum size of the objects queued for one watcher, once more than [`EVENTS_RETAINED`] changes are queued.
 const QUEUE_BYTES_LIMIT: usize = 8 << 20;
-/// The factor by which both queue limits are raised for a watcher that may lag.
+/// The factor by which `QUEUE_LIMIT` and `QUEUE_BYTES_LIMIT` are multiplied for a watcher that is allowed to lag behind.
 const LAG_FACTOR: usize = 32;
-/// The number of changes that may be queued regardless of their size.
+/// The number of changes that may be queued for one watcher even if their total size exceeds `QUEUE_BYTES_LIMIT`.
 const EVENTS_RETAINED: usize = 16;
 
 /// The index key by which the feed routes changes to a watcher.
@@ -29,7 +29,7 @@ const EVENTS_RETAINED: usize = 16;
 pub(crate) enum Interest {
     All,
     Namespace(Box<str>),
-    /// The key of one object.
+    /// The watcher is interested only in changes to the object with this key.
     Object(Box<str>),
     /// Pods bound to one node.
     Node(Box<str>),
@@ -98,12 +98,13 @@ impl Watcher {
     }
 }
 
-/// The watchers of one kind, sorted by interest.
+/// The watchers of one kind, indexed by what they watch: all objects, one namespace, one object, or the pods of one node.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     by_interest: HashMap<Interest, Vec<Weak<Shared>>>,
     len: usize,
-    /// The value of `len` after the last sweep of dropped watchers.
+    /// The number of registered watchers (`len`) just after dropped watchers were last removed. They are removed again when that number has
+    /// doubled.
     swept: usize,
 }
 
@@ -155,7 +156,7 @@ impl Watchers {
         }
     }
 
-    /// Removes dropped watchers that no change has detected yet.
+    /// Removes the watchers that have been dropped but are still registered, because no change has been delivered to them since.
     fn sweep(&mut self) {
         let indexed: usize = self.by_interest.values().map(Vec::len).sum();
         assert_eq!(self.len, indexed, "every watcher is counted once");

@@ -31,7 +31,8 @@ struct Shared {
     store: Arc<dyn Store>,
     root_path: PathBuf,
     ring: ArcSwap<KeyRing>,
-    /// Allows one rotation at a time in this process. The store excludes rotations by other processes.
+    /// The lock that allows only one key rotation at a time in this process. Concurrent rotations by other processes are prevented through
+    /// the store.
     rotating: tokio::sync::Mutex<()>,
 }
 
@@ -126,7 +127,8 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Returns the transaction with its values encrypted, made conditional on the key ring that encrypted them.
+    /// Returns a copy of the transaction with its values encrypted, and the revision of the key ring that encrypted them. The copy succeeds
+    /// only if the stored key ring still has that revision.
     fn encrypt(&self, txn: &Txn) -> (Txn, Revision) {
         let ring = self.ring();
         let mut encrypted = txn.clone();
@@ -326,7 +328,7 @@ impl Store for EncryptedStore {
 struct DecryptedWatch {
     watch: Box<dyn StoreWatch>,
     store: EncryptedStore,
-    /// Whether the events of encrypted keys keep their previous states.
+    /// Whether watch events for encrypted keys include the key's previous value.
     has_previous: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Encryption for a store that is filled before any API server has opened it.
+//! Creates the first encryption keys of a new cluster, and encrypts values with them. This is for a store that is filled with objects
+//! before any API server has opened it.
 
 use std::path::Path;
 

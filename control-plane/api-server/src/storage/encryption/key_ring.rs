@@ -1,6 +1,7 @@
-//! The ring of data keys: the first key encrypts, and all keys decrypt. An old key is kept until no readable revision needs it.
+//! The key ring of data encryption keys: the first key encrypts, and all keys decrypt. An old key is kept until no readable revision needs
+//! it.
 //!
-//! The logic is pure: it decrypts and classifies values, and computes a ring's successor.
+//! This module does no I/O. It decrypts and classifies values, and computes the next state of a key ring.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The ring as the store holds it: JSON with a version, encrypted under a root key.
+//! The stored form of the encryption key ring: versioned JSON, encrypted with a root key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -27,7 +27,7 @@ struct StoredKey {
     unused_since: Option<Revision>,
 }
 
-/// Why a ring cannot be read.
+/// The reason why the stored ring of encryption keys cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RingError {
     #[error(transparent)]
@@ -36,7 +36,7 @@ pub(super) enum RingError {
     Content(String),
 }
 
-/// Encrypts a ring under the first root key.
+/// Serializes a key ring, and encrypts it with the first root key.
 pub(super) fn encode(ring: &KeyRing, roots: &[AesGcmKey]) -> Bytes {
     let keys = ring.keys.iter().map(|k| StoredKey {
         name: k.key.name.clone(),

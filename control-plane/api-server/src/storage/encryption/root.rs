@@ -1,5 +1,6 @@
-//! The root keys: a file with a line `NAME:BASE64` for each. The first encrypts the ring, all decrypt it, so that a root key can
-//! be changed by putting a new line first, rotating, and taking the old one out.
+//! The root keys, which encrypt the key ring of data keys. They are stored in a file with one line `NAME:BASE64` per key. The first key
+//! encrypts the ring, and any of the keys can decrypt it. A root key can therefore be replaced by adding a new first line, rotating the
+//! keys, and then removing the old line.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! Rotates the data key, in steps after each of which it can safely be interrupted. A new primary key is added, every value that is not
-//! encrypted under it is rewritten, and only then are the old keys marked as unused. They are dropped when the history that needs them is
-//! compacted. An interrupted rotation resumes when it is called again.
+//! Rotates the data key. The rotation can safely be interrupted after each of its steps. A new primary key is added, every value that is
+//! not encrypted under it is rewritten, and only then are the old keys marked as unused. They are dropped when the history that needs them
+//! is compacted. An interrupted rotation resumes when it is started again.
 
 use std::collections::BTreeMap;
 

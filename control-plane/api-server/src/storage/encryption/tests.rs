@@ -56,7 +56,7 @@ async fn status(store: &EncryptedStore) -> String {
 }
 
 #[tokio::test]
-async fn secrets_are_encrypted_and_others_are_not() {
+async fn secrets_are_stored_encrypted_and_other_objects_are_not() {
     let master = master().await;
     let mut watch = master
         .encrypted
@@ -104,7 +104,7 @@ async fn plaintext_is_readable_and_ciphertext_moved_to_another_key_is_not() {
 }
 
 #[tokio::test]
-async fn a_rotation_leaves_nothing_under_the_old_key() {
+async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
     let master = master().await;
     for n in 0..20 {
         put(
@@ -236,7 +236,7 @@ async fn the_root_key_is_rotated_by_editing_its_file() {
 }
 
 #[tokio::test]
-async fn a_value_under_an_unknown_data_key_is_an_error_rather_than_missing() {
+async fn reading_a_value_encrypted_with_an_unknown_key_fails_instead_of_returning_not_found() {
     let master = master().await;
     let foreign = KeyRing::first().with_new_key();
     let value = foreign.primary().encrypt(SECRET.as_bytes(), b"{}");
@@ -261,7 +261,7 @@ async fn a_value_under_an_unknown_data_key_is_an_error_rather_than_missing() {
 }
 
 #[tokio::test]
-async fn only_the_watch_for_the_cache_lacks_the_previous_states_of_secrets() {
+async fn watch_for_cache_omits_the_previous_values_of_secrets_and_a_normal_watch_has_them() {
     let master = master().await;
     let store = &master.encrypted;
     let from = store.read_index().await.expect("a revision") + 1;

@@ -1,4 +1,4 @@
-//! A field selector as one rule for each field: the field is looked up once, however many terms name it.
+//! Compiles a field selector to one rule per field, so that each field is looked up only once, however many terms name it.
 
 use std::collections::BTreeSet;
 
@@ -64,12 +64,12 @@ impl Fields {
         self.0.iter().all(|rule| rule.matches(object))
     }
 
-    /// The name that objects must have, if one is asked for.
+    /// Returns the object name that the field selector requires, if it requires one.
     pub fn name(&self) -> Option<&str> {
         self.required(|selected| *selected == SelectedField::Name)
     }
 
-    /// The value that `spec.nodeName` must have, if one is asked for.
+    /// Returns the value that the field selector requires for `spec.nodeName`, if it requires one.
     pub fn node(&self) -> Option<&str> {
         self.required(
             |p| matches!(p, SelectedField::Field { label, .. } if label == "spec.nodeName"),

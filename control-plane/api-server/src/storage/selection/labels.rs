@@ -11,7 +11,7 @@ use crate::storage::cache::CachedObject;
 pub(super) struct Labels {
     /// The rule for each label key, sorted by key.
     rules: Vec<(String, Rule)>,
-    /// The number of rules whose key an object must have.
+    /// The number of entries in `rules` that require their label to be present on the object.
     needed: usize,
 }
 
@@ -96,7 +96,7 @@ impl Rule {
         }
     }
 
-    /// Whether an object may have the label with this value.
+    /// Returns whether this rule matches an object whose label has the value `value`.
     fn allows(&self, value: &str) -> bool {
         if self.forbidden
             || self.denied.contains(value)

@@ -163,7 +163,7 @@ fn impersonation_can_be_constrained_to_certain_requests() {
 }
 
 #[test]
-fn a_rejection_with_the_plain_impersonate_verb_names_the_missing_extra() {
+fn impersonating_a_user_extra_without_permission_is_rejected_with_the_name_of_the_extra() {
     let authorization = authorization(
         json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]),
     );

@@ -1,4 +1,4 @@
-//! From verified claims to a user: `claimValidationRules`, `claimMappings` and `userValidationRules`.
+//! Maps the verified claims of a token to a user, by applying `claimValidationRules`, `claimMappings` and `userValidationRules`.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -277,7 +277,7 @@ fn numbers_as_doubles(value: &mut Value) {
     }
 }
 
-/// Whether an expression has `claims.NAME` or `claims.?NAME`.
+/// Returns whether the CEL `expression` refers to the claim named `claim`, as `claims.NAME` or `claims.?NAME`.
 fn reads(expression: &str, claim: &str) -> bool {
     expression.split("claims.").skip(1).any(|rest| {
         let mut words = rest

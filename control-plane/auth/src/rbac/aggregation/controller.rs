@@ -1,4 +1,4 @@
-//! Keeps aggregated ClusterRoles up to date: the cluster role aggregation controller. Runs where the leader runs.
+//! The cluster role aggregation controller, which keeps aggregated ClusterRoles up to date. It runs only on the master that is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,12 @@ const BATCH: usize = 256;
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
-/// Watches all ClusterRoles and writes rules that are out of date. Ends only when it is dropped.
+/// Watches all ClusterRoles, and updates the rules of aggregated ClusterRoles when they are out of date. It runs until the future is
+/// dropped.
 ///
 /// # Errors
-/// When the watch cannot be started.
+///
+/// Fails if the watch cannot be started.
 pub async fn aggregate_cluster_roles(
     client: Client,
     reader: Arc<dyn ObjectReader>,

@@ -1,4 +1,4 @@
-//! DeviceTaintRules: which pods they evict, and their condition `EvictionInProgress`.
+//! Determines which pods a DeviceTaintRule evicts, and maintains the rule's condition `EvictionInProgress`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::error::Outcome;
 use crate::support::{Meta, conditions, is_active, node_name};
 
 const IN_PROGRESS: &str = "EvictionInProgress";
-/// The interval at which the status of a rule follows its evictions.
+/// The interval at which the status of a DeviceTaintRule is updated with the progress of its evictions.
 pub(super) const STATUS_PERIOD: Duration = Duration::from_secs(10);
 
-/// A rule that evicts a pod, and when it does.
+/// A DeviceTaintRule that evicts a pod, and the time at which the eviction is due.
 type RuleEviction = (Arc<DeviceTaintRule>, Timestamp);
 
 pub(super) struct Rules {
-    /// The rules, if the API serves them.
+    /// The informer for DeviceTaintRules, or `None` if the API does not serve them.
     informer: Option<Informer<DeviceTaintRule>>,
     /// The number of pods that this controller has evicted for each rule, by the rule's uid.
     evicted: Arc<Mutex<HashMap<String, usize>>>,
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_condition_counts_pending_and_evicted_pods() {
+    fn taint_rule_condition_reports_the_number_of_pending_and_evicted_pods() {
         let table = [
             ("NoExecute", 0, 0, "false NotStarted: "),
             (

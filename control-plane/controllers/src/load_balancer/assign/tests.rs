@@ -73,7 +73,7 @@ fn check(pool: bool, rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn without_a_pool_each_port_of_the_nodes_has_one_service() {
+fn without_an_address_pool_each_port_of_a_node_address_goes_to_at_most_one_service() {
     check(
         false,
         &[
@@ -93,7 +93,7 @@ fn without_a_pool_each_port_of_the_nodes_has_one_service() {
 }
 
 #[test]
-fn a_pool_address_stays_with_its_service() {
+fn service_keeps_the_pool_address_that_it_already_has() {
     check(
         true,
         &[
@@ -165,7 +165,7 @@ fn editing_a_service_does_not_give_its_address_to_an_older_service() {
 }
 
 #[test]
-fn an_external_address_hides_private_ones_that_no_proxy_needs() {
+fn external_node_address_is_listed_instead_of_the_internal_one_if_the_proxy_serves_both() {
     let mut supply = supply(false);
     let node = supply.nodes.get_mut("a").unwrap();
     (node.external, node.serves_unlisted) = (vec![ip("203.0.113.7")], true);
@@ -178,7 +178,7 @@ fn an_external_address_hides_private_ones_that_no_proxy_needs() {
 
 proptest::proptest! {
     #[test]
-    fn no_edit_and_no_outage_takes_a_port_from_its_service(
+    fn service_keeps_its_granted_ports_through_edits_of_services_and_node_outages(
         shares_pool_address: bool,
         edits in proptest::collection::vec((0..4usize, 80..84, proptest::bool::weighted(0.8)), 1..40),
     ) {

@@ -1,4 +1,4 @@
-//! Attachable volumes, and the names of volumes and attachments, which are the same as upstream's. Pure.
+//! Describes attachable volumes, and builds the names of volumes and of VolumeAttachments in the same way as upstream. It does no I/O.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use sha2::{Digest, Sha256};

@@ -130,7 +130,7 @@ impl Objects {
         all
     }
 
-    /// The volumes that have to be attached to a node, by the names of their attachments.
+    /// Returns the volumes that must be attached to a node, keyed by the names of their VolumeAttachments.
     pub(super) fn needed_on(&self, node: &str) -> BTreeMap<String, DesiredVolume> {
         let mut needed: BTreeMap<String, DesiredVolume> = BTreeMap::new();
         let pods = self.pods.by_index(USERS_BY_NODE, node);
@@ -184,7 +184,8 @@ impl Objects {
         found
     }
 
-    /// The volume behind a pod's claim, once the two are bound to each other.
+    /// Returns the attachable volume of the pod's claim, or `None` unless the claim and the volume are bound to each other. If `is_own` is
+    /// set, the claim must also have been created for this pod.
     fn volume(&self, pod: &Pod, claim: &str, is_own: bool) -> Option<Attachable> {
         let claim = self.claims.get(&ObjectKey::new(pod.namespace(), claim))?;
         if !is_bound(&claim) || (is_own && !is_made_for(&claim, pod)) {
@@ -222,7 +223,7 @@ impl Objects {
         claim.map_or_else(Vec::new, |claim| self.users(&claim.namespace, &claim.name))
     }
 
-    /// The pods that use a claim somewhere.
+    /// Returns the pods that are scheduled to any node and still use the claim.
     fn users(&self, namespace: &str, claim: &str) -> Vec<Arc<Pod>> {
         let mut pods = self
             .pods
@@ -275,7 +276,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_replaced_pod_affects_the_node_of_its_predecessor() {
+    fn a_pod_recreated_on_another_node_queues_both_the_old_and_the_new_node() {
         let pod = |uid: &str, node: &str, phase: &str| -> Arc<Pod> {
             let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
             let pod = json!({"metadata": {"uid": uid}, "status": {"phase": phase},

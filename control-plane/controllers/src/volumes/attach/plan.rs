@@ -1,4 +1,4 @@
-//! Plans the attachments and detachments that give a node the volumes of its pods, and no others. Pure.
+//! Plans the attach and detach operations after which a node has exactly the volumes that its pods use. It does no I/O.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::support::{Meta, is_ready_node, taints};
 
 /// The time after which a volume is force-detached from a node that is not ready, although it is still mounted there.
 const MAX_WAIT_FOR_UNMOUNT: SignedDuration = SignedDuration::from_secs(360);
-/// The time after which a driver that has not responded to an attachment is reported.
+/// The time after which a VolumeAttachment that its CSI driver has not responded to is reported.
 const ATTACH_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// The taint with which an administrator asserts that a node is powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -43,7 +43,7 @@ pub(super) struct NodeState {
     pub(super) node: Option<Arc<Node>>,
     /// Whether the Node still exists.
     pub(super) exists: bool,
-    /// Whether [`MAX_WAIT_FOR_UNMOUNT`] applies.
+    /// Whether a volume is force-detached from this node once the node is not ready and [`MAX_WAIT_FOR_UNMOUNT`] has passed.
     pub(super) force_detach_on_timeout: bool,
     /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
@@ -97,7 +97,7 @@ pub(super) struct Detach {
 
 #[derive(Default)]
 pub(super) struct Plan {
-    /// Names of attachments to make.
+    /// The names of the VolumeAttachments to create.
     pub(super) attach: Vec<String>,
     pub(super) detach: Vec<Detach>,
     /// The desired `volumesAttached` of the node's status, in order.
@@ -114,7 +114,8 @@ pub(super) fn has_spoken(node: &Node) -> bool {
     conditions.is_some_and(|all| !all.is_empty())
 }
 
-/// Returns whether the controller attaches volumes to the node. A virtual node, for example, does not ask for that.
+/// Returns whether the node has the annotation that asks the attach-detach controller to attach its volumes. A virtual node, for example,
+/// lacks it.
 pub(super) fn is_managed(node: &Node) -> bool {
     node.annotation(CONTROLLER_MANAGED).is_some()
 }
@@ -130,7 +131,7 @@ pub(super) fn mounted(node: &Node) -> BTreeMap<String, String> {
     names.into_iter().flatten().filter_map(named).collect()
 }
 
-/// The volumes that the node's status says are attached, in order.
+/// Returns the volumes that the node's status lists as attached, sorted by name.
 pub(super) fn reported(node: &Node) -> Vec<AttachedVolume> {
     let status = node.status.as_ref();
     let mut all = status.and_then(|s| s.volumes_attached.clone());
@@ -211,7 +212,8 @@ impl Plan {
         self.requeue_at(since + ATTACH_TIMEOUT * (periods + 1));
     }
 
-    /// Plans to detach the volumes that no pod needs, unless the node has one mounted and may still report its unmount.
+    /// Plans to detach the volumes that no pod needs. A volume that is still mounted stays attached for as long as the node may still
+    /// report that it has unmounted it.
     fn release(&mut self, view: &NodeState, memory: &mut ReconcilerState) {
         let spoken = view.node.as_deref().filter(|node| has_spoken(node));
         let mounted = spoken.map(mounted);
@@ -251,8 +253,8 @@ impl Plan {
         }
     }
 
-    /// Records a Multi-Attach event for a volume that is attached to another node. It names only those pods there that the waiting pod's
-    /// owner may know of.
+    /// Records a Multi-Attach Event for a volume that is attached to another node. The Event names the pods that use the volume there only
+    /// if they are in the waiting pod's namespace. Pods of other namespaces are only counted.
     fn blame_others(&mut self, needed: &DesiredVolume, attachment: &str) {
         if !needed.elsewhere.iter().any(|other| other.is_attached) {
             return;

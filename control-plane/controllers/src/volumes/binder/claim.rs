@@ -1,4 +1,4 @@
-//! Decides the next step for a PersistentVolumeClaim. Pure.
+//! Decides the next step for a PersistentVolumeClaim. It does no I/O.
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ pub(super) struct View {
     pub(super) default_class: Option<String>,
     /// Pods that use the claim and are not finished.
     pub(super) pods: Vec<Arc<Pod>>,
-    /// The node of a pod that is already placed although its claim has no volume. A user placed it, or a version whose scheduler ignored
-    /// claims.
+    /// The node of a pod that uses the claim and is already bound to that node, although the claim has no volume. Either a user placed the
+    /// pod there, or an older version whose scheduler ignored claims did.
     pub(super) node: Option<Arc<Node>>,
 }
 
@@ -106,7 +106,8 @@ fn lose(reason: &'static str, message: &str) -> Step {
     Step::Lose(VolumeEvent::warning(reason, message))
 }
 
-/// Decides the step for a claim that was bound: it stays bound if the volume is still its own, and is lost otherwise.
+/// Decides what to do with a claim that is already bound. The claim stays bound, unless its volume is gone or is bound to another claim, in
+/// which case it becomes Lost.
 fn keep(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Step {
     let Some(volume) = volume else {
         return lose(
@@ -185,7 +186,8 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
     }
 }
 
-/// Decides the step for a claim without a matching volume. Its class determines which provisioner creates one, and when.
+/// Decides the next action for a claim that has no matching volume. `name` is the claim's StorageClass, which determines the provisioner.
+/// `waits` says whether provisioning must wait for the first consumer.
 fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View) -> Step {
     let failed =
         |message: String| Step::Wait(Some(VolumeEvent::warning("ProvisioningFailed", message)));
@@ -277,7 +279,8 @@ fn annotated(claim: &PersistentVolumeClaim, marks: &[(&str, &str)]) -> Persisten
     changed
 }
 
-/// The default among the classes: the newest, then the first by name.
+/// Returns the name of the default StorageClass. If several are marked as the default, it is the newest, and of equally new ones the first
+/// by name.
 pub(super) fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
     let defaults = classes
         .iter()

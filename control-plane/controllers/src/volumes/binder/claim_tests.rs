@@ -51,7 +51,7 @@ fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
 }
 
 #[test]
-fn a_claim_that_was_bound_keeps_its_volume_or_is_lost() {
+fn a_once_bound_claim_is_rebound_only_to_its_own_volume_and_is_otherwise_lost() {
     let check = |name: Option<&str>, reference: Option<Value>, expect: &str| {
         let claim = claim(json!({"volumeName": name}), &[storage::BIND_COMPLETED]);
         let named = reference.map(|reference| volume("v", json!({"claimRef": reference})));
@@ -185,7 +185,8 @@ fn a_pending_claim_names_the_pods_that_it_waits_for() {
     );
 }
 
-/// The scheduler never sees a pod that already has a node, so nothing else would select the node for its volume.
+/// Checks that a volume is provisioned or chosen for the node of a pod that already has one. The scheduler never sees such a pod, so
+/// nothing else would select the node for its volume.
 #[test]
 fn an_already_placed_pod_determines_the_node_of_its_volume() {
     let view = |provisioner: &str, volumes: Vec<Arc<PersistentVolume>>| View {
@@ -298,7 +299,7 @@ fn a_selector_restricts_the_search_but_not_a_volume_that_the_claim_names() {
 }
 
 #[test]
-fn a_volume_with_another_class_or_mode_is_neither_found_nor_taken_by_name() {
+fn claim_is_not_bound_to_a_volume_of_another_class_or_mode_even_if_it_names_the_volume() {
     for (spec, reason) in [
         (
             json!({"storageClassName": "fast"}),

@@ -37,7 +37,8 @@ enum Progress {
     Running,
     Done,
     Failed(String),
-    /// The pod was created by another party or for an earlier claim, so it proves nothing about the volume's current files.
+    /// The recycler pod was created by another party, or for an earlier claim of the volume. Its result therefore does not show that the
+    /// volume's current files were deleted.
     Foreign,
 }
 
@@ -117,8 +118,10 @@ impl Binder {
     }
 }
 
-/// Returns the keys of the pods that still use a released volume, given the pods that name its former claim. If a claim of that name
-/// exists, they use that claim instead, and may be waiting for this volume to become available.
+/// Returns the keys of the pods that still use a released volume. `pods` are the pods that name the volume's former claim.
+///
+/// The result is empty if a claim of that name exists (`claim_exists`). The pods then use that claim instead, and may be waiting for this
+/// volume to become available.
 fn users(pods: &[Arc<Pod>], claim_exists: bool) -> Vec<String> {
     let users = pods.iter().filter(|pod| !claim_exists && uses_volumes(pod));
     users
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_volumes_own_recycler_pod_proves_it_empty() {
+    fn a_volume_counts_as_recycled_only_when_its_own_recycler_pod_has_succeeded() {
         let volume = volume(json!({"hostPath": {"path": "/a"}}));
         let wanted = recycler(&volume).expect("a pod");
         let check = |change: Value, expect: Progress| {

@@ -1,4 +1,4 @@
-//! The status of a claim in each phase. Pure.
+//! Computes the status of a PersistentVolumeClaim for each phase. It does no I/O.
 
 use api_client::storage::FORMER_CAPACITY;
 use api_machinery::Quantity;

@@ -19,9 +19,10 @@ pub(super) const FREE: &str = "free by class";
 const UNBOUND: &str = "unbound by class";
 /// The name of the index of claims by the volume that they name.
 const BY_VOLUME: &str = "by volume";
-/// The value of [`UNBOUND`] for claims that do not specify a class, as opposed to those that request no class.
+/// The key in the index [`UNBOUND`] for claims whose `storageClassName` is unset, as opposed to claims that set it to the empty string.
 const NO_CLASS: &str = "?";
-/// The time after which a pod without a node is considered to have trouble, and its claim reports that it is waiting for the pod.
+/// The time after which a pod that is still not scheduled is considered stuck. Its claim then reports that it is waiting for the pod to be
+/// scheduled.
 const SCHEDULING_TIME: Duration = Duration::from_secs(15);
 /// The interval at which the Events of pending claims are renewed. Events expire after an hour, and users must still find out why a claim
 /// is pending.
@@ -132,7 +133,8 @@ fn on_classes(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue
     });
 }
 
-/// Queues the pending claims of new pods, with a delay if the pod has no node yet, and the volumes of recycler pods.
+/// Registers the volume binder's handler for pod events. For a new pod, the handler queues the pod's pending claims, with a delay if the
+/// pod has no node yet. For a recycler pod, it queues the volume that is being recycled.
 fn on_pods(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue: &Queue) {
     let pods = context.informer::<Pod>();
     pods.add_index(BY_CLAIM, claim_keys);

@@ -1,4 +1,4 @@
-//! Decides the next step for a PersistentVolume, based on its claim. Pure.
+//! Decides the next step for a PersistentVolume, based on its claim. It does no I/O.
 
 use api_client::storage::{self, reclaim_policy};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -22,7 +22,7 @@ pub(super) enum Step {
     /// Nothing is to be done. If the claim is not bound yet, the claim's own reconciliation completes the binding.
     Rest,
     Enter(&'static str),
-    /// The claim is gone or has another volume: the reclaim policy says what follows.
+    /// Release the volume, because its claim is gone or is bound to another volume. The reclaim policy then decides what happens to it.
     Release,
     /// The claim is bound to another volume, so this volume becomes available again.
     Unbind,

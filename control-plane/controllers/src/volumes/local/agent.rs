@@ -1,4 +1,4 @@
-//! Calls to the agent of a node, through the API's node proxy, and what its rejections mean.
+//! Sends requests for local volumes to a node's agent through the API's node proxy, and interprets the agent's rejections.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use super::{handle_of, node_of};
 use crate::support::{Meta, is_ready_node};
 
-/// The timeout of a call to an agent. Disks are slow if they must write all the space that they reserve.
+/// The timeout of a call to a node agent. It is long, because some disks must write all the space that is reserved for a volume, which is
+/// slow.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// The request with which an agent is asked to create a claim's volume.
@@ -36,7 +37,7 @@ pub(super) struct CreatedVolume {
     /// The file system type, or `None` for a raw block device.
     pub(super) fs_type: Option<String>,
     pub(super) path: String,
-    /// Whether an expanded volume's full size is usable before it is mounted again.
+    /// Whether an expanded volume's new size is usable at once, without mounting the volume again.
     pub(super) ready: bool,
 }
 
@@ -56,7 +57,8 @@ impl AgentError {
         }
     }
 
-    /// Creates an error for which no other node is tried: no node can succeed now, or it is unknown whether this one has.
+    /// Creates an error after which the operation is not retried on another node. It is used when no node could succeed now, or when it is
+    /// unknown whether the operation succeeded on this node.
     pub(super) fn of_all(message: impl Into<String>) -> AgentError {
         AgentError {
             message: message.into(),
@@ -108,7 +110,8 @@ pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result
         .map_err(|status| AgentError::new(node, &status))
 }
 
-/// Deletes a volume, and returns until when the node keeps its data. Agents before 0.4 keep none.
+/// Asks the node's agent to delete a volume but keep its data for `seconds`. Returns the time until which the data is kept, or `None` if it
+/// is not kept. Agents before 0.4 never keep it.
 pub(super) async fn delete_keeping(
     client: &Client,
     node: &Node,

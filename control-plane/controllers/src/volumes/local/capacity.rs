@@ -1,7 +1,7 @@
-//! Publishes one CSIStorageCapacity object for each node and class, from which the scheduler learns where a claim fits.
+//! Publishes one CSIStorageCapacity object for each node and StorageClass, from which the scheduler learns where a claim fits.
 //!
-//! Agents report their free capacity in an annotation on their Node. The same reconciliation of a node also finds the volumes that nothing
-//! needs.
+//! Agents report their free capacity in an annotation on their Node. The reconciliation of a node also detects local volumes on it that are
+//! no longer needed.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::volumes::provision::size;
 const NAMESPACE: &str = "kube-system";
 /// The label that names the driver of a CSIStorageCapacity, as external-provisioner sets it.
 const DRIVER_LABEL: &str = "csi.storage.k8s.io/drivername";
-/// The index of capacities by their node's host name.
+/// The name of the informer index that finds the CSIStorageCapacity objects of local volumes by their node's host name.
 const BY_HOST: &str = "local volumes by host name";
 
 /// Starts the capacity controller. Its queue holds the keys of nodes.

@@ -1,5 +1,5 @@
-//! Builds the agent request for a claim, selects a node if the scheduler has not, and builds the PersistentVolume that records the
-//! location. Pure.
+//! Makes the decisions for provisioning a local volume. It builds the request to the node's agent for a claim, selects a node if the
+//! scheduler has not, and builds the PersistentVolume that records the volume's location. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::{HOSTNAME, NAME};
 use crate::support::{Meta, is_ready_node};
 use crate::volumes::provision;
 
-/// Parameters that choose the file system: upstream's, and the older one.
+/// The StorageClass parameters that select the file system type: the current CSI name, and the legacy name.
 const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
 /// The attribute of a volume that says where its data is on the node.
 pub(super) const PATH: &str = "path";
@@ -42,7 +42,8 @@ pub(super) fn keep_seconds(
     }
 }
 
-/// Fails if the class has an annotation that will be ignored when its volumes are deleted.
+/// Fails if the StorageClass's annotation for how long deleted volumes are kept is not a valid duration. An invalid value would be ignored
+/// when the class's volumes are deleted.
 pub(super) fn check_keep_seconds(class: &StorageClass) -> Result<(), AgentError> {
     parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass").map(drop)
 }
@@ -98,7 +99,8 @@ pub(super) fn wanted(
     })
 }
 
-/// The node with the most free capacity, among those that the class allows.
+/// Returns the node with the most free storage, among the ready and schedulable nodes that the StorageClass allows. Fails if none of them
+/// has `bytes` free.
 pub(super) fn node(
     nodes: Vec<Arc<Node>>,
     class: &StorageClass,
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_becomes_an_agent_request_or_an_error_that_lists_what_is_supported() {
+    fn claim_is_converted_to_a_create_volume_request_or_rejected_with_the_supported_values() {
         let check = |spec: Value, parameters: Value, expect: Result<(&str, bool), &str>| {
             let mut claim = json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u"}, "spec": {
                 "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_or_class_says_how_long_deleted_volumes_are_kept() {
+    fn retention_time_of_a_deleted_volume_comes_from_an_annotation_on_it_or_its_storage_class() {
         let check = |text: Option<&str>, expect: Option<u64>| {
             let class = class(json!({"metadata": {"annotations": {KEEP_DELETED: text}}}));
             let (claim, node, made) = Default::default();

@@ -1,4 +1,4 @@
-//! A released volume is deleted: first on its node, which keeps the data for a while, then in the API.
+//! Deletes released local volumes. A volume is first deleted on its node, which keeps the data for a while, and then in the API.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ impl Local {
         }
     }
 
-    /// Deletes the volume on its node, and returns whether the Node object already shows the result.
+    /// Asks the node's agent to delete the local volume. Returns whether the volume annotations on `node` already reflect the deletion.
     async fn delete_on(&self, node: &Node, volume: &Arc<PersistentVolume>) -> Outcome<bool> {
         let seconds = self.keep_seconds(volume);
         let until = agent::delete_keeping(&self.context.client, node, volume, seconds).await;

@@ -1,5 +1,6 @@
-//! Restores the deleted volume of a claim that is back with its old UID, after an undo or the restore of a snapshot. The node that kept the
-//! volume restores it (ADR 0124). Such a claim names its volume, so it never gets an empty one.
+//! Restores the deleted local volume of a claim that has been recreated with its old UID, by an undo or by the restore of a snapshot. The
+//! node that retained the volume's data restores it (ADR 0124). Such a claim names its volume, so no new, empty volume is ever provisioned
+//! for it.
 
 use std::sync::Arc;
 
@@ -82,8 +83,8 @@ impl Local {
         Ok(())
     }
 
-    /// Returns the node to ask for the claim's deleted volume. It comes from the claim or its PersistentVolume, so that no other node can
-    /// offer data of its own.
+    /// Returns the node to ask whether it still has the claim's deleted local volume. The node's name is taken only from the claim or its
+    /// PersistentVolume, so that no other node can supply its own data for the claim.
     fn node_to_ask<'a>(
         &self,
         claim: &'a PersistentVolumeClaim,

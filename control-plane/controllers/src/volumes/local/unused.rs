@@ -60,7 +60,7 @@ pub(super) async fn clear(
     Ok(())
 }
 
-/// Whether a claim may still get this volume.
+/// Returns whether the claim for which the volume `handle` was created on `node` is still unbound, and may yet be bound to it.
 fn is_awaited(handle: &str, node: &str, claims: &[Arc<PersistentVolumeClaim>]) -> bool {
     let uid = handle.strip_prefix(PREFIX).unwrap_or_default();
     let claim = claims.iter().find(|claim| claim.uid() == uid);

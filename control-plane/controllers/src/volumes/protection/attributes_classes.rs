@@ -25,7 +25,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Returns the informer of objects that name classes, and queues a class when such an object stops naming it.
+/// Returns the informer for a kind whose objects refer to VolumeAttributesClasses, and queues a class whenever such an object stops
+/// referring to it. `names` returns the classes that an object refers to.
 fn users<K: Kind>(context: &Context, queue: &Queue, names: fn(&K) -> Vec<String>) -> Informer<K> {
     let users = context.informer::<K>();
     users.add_index(BY_CLASS, names);
@@ -94,7 +95,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_claim_uses_its_requested_its_current_and_its_target_class() {
+    fn claim_uses_the_attributes_classes_in_its_spec_its_status_and_its_pending_modification() {
         let check = |claim: Value, expect: &[&str]| {
             let claim: PersistentVolumeClaim = serde_json::from_value(claim).expect("a claim");
             assert_eq!(of_claim(&claim), expect);
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_uses_the_class_in_its_spec() {
+    fn volume_counts_as_a_user_of_the_volume_attributes_class_that_its_spec_names() {
         let volume = json!({"spec": {"volumeAttributesClassName": "a"}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
         assert_eq!(of_volume(&volume), ["a"]);

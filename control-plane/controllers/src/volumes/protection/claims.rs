@@ -17,7 +17,7 @@ use crate::error::Outcome;
 use crate::support::{Meta, node_name};
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
-/// The name of the index, by namespace, of claims whose protection finalizer must be added or removed.
+/// The name of the informer index that lists, for each namespace, the claims whose protection finalizer must be added or removed.
 const UNSETTLED: &str = "unsettled protection";
 /// The number of claims that are written concurrently.
 const PARALLEL_WRITES: usize = 16;

@@ -30,7 +30,7 @@ impl FieldSet {
         out.push(b'}');
     }
 
-    /// The number of members.
+    /// Returns the number of field paths in the set, including nested ones.
     pub(in crate::apply) fn count(&self) -> usize {
         let entries = self.0.iter();
         entries
@@ -38,7 +38,7 @@ impl FieldSet {
             .sum()
     }
 
-    /// The number of members that are also members of `fields`.
+    /// Returns how many members of this set are also in the field set that is encoded as JSON in `fields`.
     pub(in crate::apply) fn count_in(&self, fields: &[u8]) -> usize {
         let common = children(fields).filter_map(|(key, inner)| {
             let entry = self.get(&element(key)?)?;

@@ -77,7 +77,7 @@ impl DecodeError {
         }
     }
 
-    /// Adds the field in which the error occurred.
+    /// Prepends `field` of `definition` to the field path at which this error occurred.
     pub(super) fn within(mut self, definition: &Definition, field: &Field) -> DecodeError {
         if let DecodeError::Mismatch { location, .. } = &mut self {
             location.structure.get_or_insert(definition.short_name());
@@ -116,7 +116,8 @@ impl StrictError {
     }
 }
 
-/// The text with which `fieldValidation=Strict` rejects an object, after the same prefix as [`DecodeError`]'s.
+/// Returns the message with which `fieldValidation=Strict` rejects an object. In a response, it follows the same prefix as the message of a
+/// [`DecodeError`].
 pub fn strict_decoding_message(errors: &[StrictError]) -> String {
     let reported = errors.iter().take(MAX_STRICT_ERRORS);
     let texts: Vec<String> = reported.map(StrictError::to_string).collect();

@@ -8,10 +8,10 @@ use super::DecodeError;
 use crate::schema::{Schema, Type, base64, time};
 use crate::{QuantityError, canonical_quantity};
 
-/// Go's spelling of a type where it does not follow from the table's type.
+/// The name of a type in upstream's Go source, or `None` if that name can be derived from the type in the schema table.
 pub(super) type GoType = Option<&'static str>;
 
-/// The kind of a JSON value as Go names it.
+/// Returns the name that Go's JSON decoder uses for the type of this JSON value, such as `bool` or `array`.
 pub fn value_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -63,7 +63,7 @@ pub(super) fn check(
     Err(DecodeError::mismatch(found, expected))
 }
 
-/// Go's spelling of a type: `v1.PodSpec`, `[]v1.Container`, `map[string]string`.
+/// Returns the name of a type as it is written in Go, such as `v1.PodSpec`, `[]v1.Container` or `map[string]string`.
 fn go_type(schema: &Schema, ty: Type, go: GoType) -> Cow<'static, str> {
     if let Some(go) = go {
         return Cow::Borrowed(go);

@@ -28,7 +28,7 @@ fn check_error(api: &str, mut value: Value, expect: &str) {
 }
 
 #[test]
-fn decoding_normalises_objects_as_go_would() {
+fn decoding_normalises_objects_as_a_round_trip_through_upstreams_go_types_would() {
     check(
         "/v1/ConfigMap",
         json!({"kind": "ConfigMap", "metadata": {"name": "a", "creationTimestamp": null, "labels": {}},
@@ -53,7 +53,7 @@ fn decoding_normalises_objects_as_go_would() {
 }
 
 #[test]
-fn schemas_within_unions_are_decoded_too() {
+fn crd_schemas_nested_in_union_fields_such_as_items_are_decoded_too() {
     let definition = |schema: Value| {
         json!({"metadata": {"name": "a"}, "spec": {"group": "g", "names": {"kind": "A", "plural": "as"}, "scope": "Cluster",
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
@@ -271,7 +271,7 @@ fn difference(path: &str, before: &Value, after: &Value) -> String {
 }
 
 #[test]
-fn zero_fields_added_to_lists_of_empty_objects_are_limited() {
+fn decoding_fails_if_too_many_missing_required_fields_would_get_zero_values() {
     let pod = |n| json!({"spec": {"containers": vec![json!({}); n]}});
     let decode = |mut value| decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Complete);
     assert_eq!(decode(pod(10_000)), Ok(vec![]));

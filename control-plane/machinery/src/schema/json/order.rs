@@ -1,7 +1,8 @@
-//! Orders strict errors by their position in the document, as upstream's decoder reports unknown and duplicate fields.
+//! Sorts strict decoding errors (unknown and duplicate fields) by their position in the document, which is the order in which upstream's
+//! decoder reports them.
 //!
-//! Duplicates are found when a document is parsed, and unknown fields when the value is decoded. The text is walked again only if it has
-//! both.
+//! Duplicate fields are found when a document is parsed, and unknown fields when the value is decoded. The text is scanned again only if it
+//! has errors of both types.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -45,9 +46,10 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 
 #[derive(Default)]
 struct Positions {
-    /// The index of each error still to be located, keyed by its path and by whether it is about the first or second occurrence.
+    /// The errors whose position in the document has not been found yet, as indexes into the list of errors. The key is the path of the
+    /// error's field, and whether the error is about the first or the second occurrence of that field.
     expected: HashMap<(String, u8), usize>,
-    /// For each error, the number of errors that precede it in the document.
+    /// For each error, by index, its rank when the errors are sorted by their position in the document.
     order: Vec<usize>,
     found: usize,
 }

@@ -2,7 +2,7 @@
 //!
 //! It runs only after parsing has failed, and builds no values.
 
-/// Returns Go's message for the first syntax error, or `None` if Go would accept the text.
+/// Returns the message that upstream's JSON decoder gives for the first syntax error, or `None` if that decoder would accept the text.
 pub(super) fn explain(bytes: &[u8]) -> Option<String> {
     let mut scanner = Scanner { bytes, at: 0 };
     scanner.document().err()
@@ -52,7 +52,8 @@ impl Scanner<'_> {
         }
     }
 
-    /// Closes containers after a value until another value must follow. Returns `true` at the end of the document.
+    /// Consumes the closing brackets and the comma that follow a JSON value, up to the start of the next value. `open` is the stack of open
+    /// objects and arrays. Returns `true` if the top-level value has ended.
     fn close(&mut self, open: &mut Vec<Open>) -> Result<bool, String> {
         loop {
             let next = match open.last() {
@@ -201,7 +202,7 @@ impl Scanner<'_> {
     }
 }
 
-/// A byte as Go quotes a character.
+/// Formats a byte as a quoted character, as the error messages of Go's JSON decoder do.
 fn quote(byte: u8) -> String {
     match byte {
         b'\'' => "'\\''".to_owned(),

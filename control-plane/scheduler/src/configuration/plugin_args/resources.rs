@@ -15,7 +15,8 @@ struct ResourceSpec {
     weight: Option<i64>,
 }
 
-/// Validates a list of resources with weights. An empty list defaults to CPU and memory.
+/// Validates a list of resources with scoring weights, and returns each resource's name and weight. `most` is the highest allowed weight.
+/// An empty list defaults to CPU and memory.
 fn resources(
     specs: &[ResourceSpec],
     most: i64,

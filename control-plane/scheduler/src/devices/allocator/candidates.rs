@@ -105,7 +105,8 @@ pub struct Alternative<'a> {
     /// The number of devices to allocate, which is at least 1.
     pub count: usize,
     pub candidates: Vec<Candidate<'a>>,
-    /// The error of a selector that failed on the device after the last candidate. It matters only if the candidates do not suffice.
+    /// The error of a selector whose evaluation failed for a device. The list of candidates ends before that device, so the error matters
+    /// only if the candidates are not enough.
     pub error: Option<AllocationError>,
 }
 
@@ -117,7 +118,7 @@ pub struct Candidate<'a> {
     pub constrained: Vec<Constrained<'a>>,
 }
 
-/// A device's value of the attribute that a constraint is about.
+/// The value that a device has for the attribute that one of the claim's constraints names.
 pub struct Constrained<'a> {
     /// The index of the constraint in the claim.
     pub constraint: usize,
@@ -139,7 +140,8 @@ pub struct Candidates<'a> {
     node: &'a NodeInfo,
     pools: &'a [&'a Pool],
     steps: &'a Steps,
-    /// The remaining value of each counter after the allocated devices, for the pools examined so far.
+    /// The amount of each shared counter that is left after subtracting what the allocated devices consume. It covers only the pools
+    /// examined so far.
     counters: HashMap<CounterId<'a>, Quantity>,
 }
 
@@ -214,8 +216,8 @@ impl<'a> Candidates<'a> {
         })
     }
 
-    /// Returns the complete pools. Fails for a request for all devices if a pool is incomplete or invalid, because the full set of devices
-    /// is then unknown.
+    /// Returns the device pools whose ResourceSlices have all been published. If `wanted` requests all matching devices, it fails when a
+    /// pool is incomplete or invalid, because the full set of devices is then unknown.
     fn usable_pools(
         &self,
         claim: &ResourceClaim,
@@ -345,7 +347,8 @@ impl<'a> Candidates<'a> {
         draws.collect()
     }
 
-    /// Computes the remaining value of the pool's counters. Allocated devices of other nodes consume them too.
+    /// Computes how much is left of each of the pool's shared counters, by subtracting what the allocated devices consume. Allocated
+    /// devices on other nodes count too.
     fn count_pool(&mut self, pool: &'a Pool) {
         for set in pool.counter_sets() {
             for (name, counter) in &set.counters {

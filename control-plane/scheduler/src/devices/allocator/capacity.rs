@@ -14,7 +14,7 @@ use crate::devices::usage::{DeviceUsage, amount};
 pub struct Draw<K> {
     pub of: K,
     pub amount: Quantity,
-    /// The amount that was available before this search began.
+    /// The amount of the capacity or counter that was available before the current search for devices began.
     pub available: Quantity,
 }
 

@@ -43,8 +43,8 @@ pub fn run<'a>(
     Ok(search.request(0)?.then_some(search.picks))
 }
 
-/// Returns whether there are too few candidate devices for any combination to satisfy the requests. The search would have to try every
-/// order to find that out.
+/// Returns whether there are too few candidate devices for any combination to satisfy the requests. Without this check, the search would
+/// have to try every order of the devices before it fails.
 fn are_too_few(requests: &[Request<'_>], steps: &Steps) -> Result<bool, AllocationError> {
     let lacks = |alternative: &Alternative<'_>| alternative.candidates.len() < alternative.count;
     if requests
@@ -189,7 +189,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns whether enough capacity remains for `draws` after the `earlier` draws.
+/// Returns whether each amount that `draws` would consume is still available, after the amounts that the `earlier` allocations consume of
+/// the same capacity.
 fn fit<'a, K, I>(draws: &[Draw<K>], earlier: impl Fn() -> I) -> bool
 where
     K: PartialEq + 'a,

@@ -55,7 +55,8 @@ async fn constraints_make_the_device_search_backtrack() {
 }
 
 #[tokio::test]
-async fn allocation_mode_all_needs_complete_pools_and_admin_access_consumes_nothing() {
+async fn allocation_mode_all_needs_a_complete_pool_of_free_devices_unless_admin_access_shares_them()
+{
     let mut world = World::new();
     let all = only(json!({"allocationMode": "All"}));
     assert_eq!(world.ask(all.clone()).await, NO_DEVICES);
@@ -87,7 +88,7 @@ async fn allocation_mode_all_needs_complete_pools_and_admin_access_consumes_noth
 }
 
 #[tokio::test]
-async fn earliest_alternative_that_any_node_satisfies_is_allocated_with_its_configuration() {
+async fn first_available_allocates_the_first_subrequest_that_fits_any_node_with_its_config() {
     let mut world = World::new();
     let opaque = json!({"driver": "example.com", "parameters": {}});
     world.class("gpu", json!({"config": [{"opaque": opaque}]}));

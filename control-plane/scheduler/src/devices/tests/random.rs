@@ -11,13 +11,14 @@ const CAPACITY: i64 = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// The scheduler decides about a pod that uses one of the claims.
+    /// The scheduler tries to schedule a new pod that uses the claim with this index.
     Decide(usize),
-    /// The pre-bind tasks of a placed pod run. The write may time out, whether it is committed or not.
+    /// Runs the pre-bind tasks of the placed pod that the index selects. With `Some`, the status write times out, and the value says
+    /// whether it is committed anyway.
     Write(usize, Option<bool>),
-    /// A placed pod is deleted before its tasks run.
+    /// A pod that was assigned to a node is deleted before its pre-bind tasks run. The number selects the pod.
     Cancel(usize),
-    /// The pending rollbacks run.
+    /// The test yields, so that the scheduler's pending rollback tasks run.
     Settle,
     /// The informer delivers this many pending changes.
     See(usize),
@@ -156,9 +157,9 @@ async fn history(steps: Vec<Step>) {
     }
 }
 
-/// A model device: its NUMA node, and the amount that it consumes of a shared counter of 4.
+/// A device in the test's model: its NUMA node, and how much it consumes of a shared counter whose total is 4.
 type Device = (i64, i64);
-/// A model request: the number of devices, and the lowest NUMA node that it accepts.
+/// A device request in the test's reference model: the number of devices, and the lowest NUMA node that the request accepts.
 type Request = (usize, i64);
 
 /// Returns whether the assignment `given`, which maps each device to a request index or to none, satisfies the claim.

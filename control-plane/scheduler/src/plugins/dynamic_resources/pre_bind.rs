@@ -21,7 +21,7 @@ use crate::pod_info::PodInfo;
 const CONFLICTS_LIMIT: usize = 8;
 /// The interval at which the informer's claims are polled while a driver attaches devices.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Seconds between the attempts to settle an allocation whose outcome is unknown.
+/// The delays, in seconds, between attempts to roll back a device allocation when it is unknown whether its write succeeded.
 const SETTLE_BACKOFF: [u64; 9] = [1, 2, 5, 10, 30, 60, 120, 300, 600];
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,8 @@ pub struct Binding {
     /// The claims that are already allocated and need only a reservation.
     pub allocated: Vec<(Arc<ResourceClaim>, WriteLock)>,
     pub allocations: Vec<Allocation>,
-    /// The container mappings for the last allocation, if that one is for extended resources.
+    /// The mappings from the containers' extended resources to device requests. They are set if the last entry of `allocations` is for
+    /// extended resources.
     pub mappings: Option<Vec<ContainerExtendedResourceRequest>>,
 }
 
@@ -184,8 +185,8 @@ impl Allocation {
     }
 }
 
-/// A guard that removes the claim's finalizer again if an allocation failed, timed out or was cancelled. Either that write or the
-/// allocation gives the claim a new version, after which the allocation is no longer in flight.
+/// A guard that removes the claim's finalizer again if writing the allocation failed, timed out or was cancelled. Either that removal or
+/// the allocation gives the claim a new resourceVersion, after which the scheduler no longer treats the allocation as in flight.
 struct Unsettled(Option<(Client, ResourceClaim)>);
 
 impl Drop for Unsettled {

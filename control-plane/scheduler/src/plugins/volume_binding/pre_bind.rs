@@ -78,8 +78,8 @@ impl Binding {
         outcome.map_err(|why| format!("binding volumes: {why}"))
     }
 
-    /// Writes the volume bindings and returns the resourceVersion of each written object. Older versions of these objects do not reflect
-    /// the outcome.
+    /// Writes the volume bindings and returns the resourceVersion of each written object. The caller must ignore older versions of these
+    /// objects when it checks whether the binding has succeeded.
     async fn write(&self, client: &Client) -> Result<Vec<u64>, String> {
         let mut versions = Vec::with_capacity(self.found.len());
         for (claim, volume) in &self.found {
@@ -92,7 +92,8 @@ impl Binding {
         Ok(versions)
     }
 
-    /// Binds the volume to the claim, provided that the volume has not changed since it was chosen.
+    /// Binds the volume to the claim, provided that the volume has not changed since it was chosen. Returns the volume's resulting
+    /// resourceVersion.
     async fn take(
         &self,
         volume: &PersistentVolume,
@@ -116,7 +117,8 @@ impl Binding {
         }
     }
 
-    /// Requests that a volume for the claim be provisioned for the selected node.
+    /// Requests that a volume be provisioned for the claim, by annotating the claim with the selected node. Returns the resourceVersion of
+    /// the annotated claim.
     async fn ask(&self, claim: &PersistentVolumeClaim, client: &Client) -> Result<u64, Status> {
         let metadata = &claim.metadata;
         if annotation(metadata, SELECTED_NODE) == Some(&self.node) {
@@ -132,7 +134,8 @@ impl Binding {
         Ok(version(&asked.await?.metadata))
     }
 
-    /// Whether all claims have their volumes. An error ends the wait.
+    /// Returns whether all claims of the pod are bound to their volumes. An error means that the caller should stop waiting for the
+    /// binding.
     fn is_done(&self, written: &[u64], listers: &Listers) -> Result<bool, String> {
         let node = listers.nodes.get(&ObjectKey::new("", &self.node));
         let node = node.ok_or_else(|| {

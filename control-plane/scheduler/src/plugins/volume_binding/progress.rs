@@ -1,4 +1,4 @@
-//! Determines the state of a claim after its volume was chosen: bound, in progress, or failed with upstream's message. Pure.
+//! Determines the state of a claim after its volume was chosen: bound, in progress, or failed with upstream's message. It does no I/O.
 
 use api_client::ObjectKey;
 use api_client::storage::{SELECTED_NODE, annotation, claim_ref, is_bound, is_reachable};

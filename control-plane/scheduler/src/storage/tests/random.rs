@@ -17,7 +17,8 @@ struct World {
     unseen_volumes: VecDeque<PersistentVolume>,
     /// The pods that have a node, but whose volume bindings are not written yet.
     chosen: Vec<(Arc<PodInfo>, String)>,
-    /// Pods that wait until the scheduler sees their claims bound.
+    /// The pods whose volume bindings have been written and that wait for the scheduler to see their claims bound, each with its node's
+    /// name.
     written: Vec<(Arc<PodInfo>, String)>,
     /// The pods that are bound to a node.
     running: Vec<Arc<PodInfo>>,
@@ -150,7 +151,8 @@ impl World {
         self.finish();
     }
 
-    /// Binds the pods whose claims the scheduler has seen bound.
+    /// Binds the pods whose volume bindings have been written to their nodes, once the scheduler has seen all changes of claims and
+    /// volumes.
     fn finish(&mut self) {
         if !self.unseen_claims.is_empty() || !self.unseen_volumes.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! Checks of numbers: ranges of formats, limits, multiples. Upstream compares integers as integers.
+//! Validates numbers against a schema: the value range of their format, their minimum and maximum, and `multipleOf`. As in upstream,
+//! integers are compared as integers and not as floats.
 
 use serde_json::{Number, Value};
 
@@ -10,7 +11,7 @@ use crate::schema::format::Format;
 /// The largest integer that every JSON parser represents exactly.
 const MAX_SAFE: f64 = 9_007_199_254_740_991.0;
 
-/// Whether a float stands for an integer, except for rounding.
+/// Returns whether a float is an integer, within a small tolerance for rounding errors.
 pub(super) fn is_whole(number: f64) -> bool {
     const TOLERANCE: f64 = 1e-9;
     if !number.is_finite() || number.abs() > MAX_SAFE {
@@ -142,7 +143,8 @@ impl Checker<'_, '_, '_> {
     }
 }
 
-/// Compares a number with a limit, as integers if the number is an integer. Also returns the limit formatted for messages.
+/// Compares `number` with `limit`, and also returns the limit formatted for messages. They are compared as integers if `native` is set and
+/// the number is an integer, and as floats otherwise.
 fn compare(number: &Number, limit: f64, native: bool) -> (std::cmp::Ordering, String) {
     match number.as_i64().filter(|_| native) {
         Some(number) => (number.cmp(&(limit as i64)), (limit as i64).to_string()),

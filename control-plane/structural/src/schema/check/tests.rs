@@ -1,4 +1,4 @@
-//! Tests that validating only the changes of an update gives the errors of validating all of it.
+//! Tests that validating only the changed parts of an updated object gives the same errors as validating the whole object.
 
 use proptest::collection::vec;
 use proptest::option::of;
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::Schema;
 
-/// Generates the schemas of a pair of numbers.
+/// Returns a proptest strategy that generates schemas for an object with the two integer fields `a` and `b`.
 fn pair_schema() -> impl Strategy<Value = Value> {
     let small = |name: &str| json!({"properties": {name: {"maximum": 0}}});
     prop::sample::select(vec![
@@ -41,7 +41,7 @@ fn object() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn skipping_unchanged_values_changes_no_error(
+    fn validation_reports_the_same_errors_whether_or_not_it_skips_unchanged_values(
         pair in pair_schema(),
         old in object(),
         other in object(),
@@ -64,9 +64,10 @@ proptest! {
     }
 }
 
-/// kube-apiserver 1.36 gives these verdicts.
+/// Checks that `anyOf`, `oneOf`, `allOf` and `not` are evaluated on the whole of a changed object, including its unchanged fields. The
+/// expected results are those of kube-apiserver 1.36.
 #[test]
-fn a_changed_object_must_satisfy_its_alternatives_with_its_unchanged_fields_too() {
+fn any_of_one_of_all_of_and_not_check_the_unchanged_fields_of_a_changed_object_too() {
     let small = |name: &str| json!({"properties": {name: {"maximum": 1}}});
     let both = json!([small("a"), small("b")]);
     let pairs = [(0, 0), (0, 1), (0, 2), (2, 0), (2, 1), (2, 2)];

@@ -1,5 +1,5 @@
-//! Validation of the container statuses in a pod's status: containers that have terminated for good stay terminated, and their users are
-//! valid.
+//! Validates the container statuses in a pod's status. A container that has terminated and will not be restarted must stay terminated, and
+//! the user that is reported for each container must be valid.
 
 use std::collections::HashMap;
 
@@ -58,7 +58,8 @@ fn by_name(list: &[Value]) -> HashMap<&str, &Value> {
         .collect()
 }
 
-/// Whether a container that ended with `code` is started again: by its own rules, its own policy, or the pod's.
+/// Returns whether a container that exited with `code` is restarted. The container's restart rules decide first, then the container's
+/// restart policy, and then the pod's.
 fn may_restart(container: &Value, pod: &Value, code: i64) -> bool {
     let own = container.text(&["restartPolicy"]);
     let mut rules = container.list(&["restartPolicyRules"]).iter();
@@ -112,7 +113,7 @@ pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &
     }
 }
 
-/// Validates the user ID that a container runs with. An image may name a larger one than a pod's spec may.
+/// Validates the user ID that a container's status reports. It may be larger than a pod's spec allows, because an image can set such an ID.
 fn reported_uid(uid: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
     if !since(KubernetesVersion::V1_37) {
         return identity(uid, path, errors);

@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn each_address_soon_has_one_holder_and_keeps_it(
+    fn each_address_soon_gets_exactly_one_holder_which_does_not_change_afterwards(
         ids in prop::collection::btree_set(any::<u64>(), 4),
         phases in prop::collection::vec((prop::array::uniform4(condition()), 1..150u32), 1..10),
     ) {
@@ -105,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn holder_loses_its_address_only_if_its_penalty_stays_higher_than_that_of_another_node() {
+fn node_loses_its_address_only_if_it_stays_in_a_worse_condition_than_another_node() {
     use Condition::*;
     // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
     let table: [&[(u32, [Condition; 2], u64)]; 6] = [
@@ -151,7 +151,8 @@ fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
     (node, address, now)
 }
 
-/// Simulates a minute in which each probe that is not lost gets a reply after `delay`. Returns whether the node ever took the address.
+/// Simulates one minute of a node's election for an address. Each probe that `is_lost` does not drop gets the reply `reply` after `delay`.
+/// Returns whether the node ever took the address.
 fn is_taken(
     had_holder: bool,
     delay: Duration,

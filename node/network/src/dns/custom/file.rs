@@ -1,4 +1,5 @@
-//! The directive `file`: a zone in the format of RFC 1035, from another key of the ConfigMap.
+//! The `file` directive of the custom DNS configuration. It serves a zone file in the format of RFC 1035, which is read from another key of
+//! the same ConfigMap.
 
 use std::collections::{BTreeMap, BTreeSet};
 

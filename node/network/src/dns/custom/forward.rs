@@ -1,4 +1,4 @@
-//! The directive `forward`: which names go to which resolvers.
+//! The Corefile directive `forward`, which says which DNS names are forwarded to which resolvers.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::dns::resolv_conf::nameservers;
 #[derive(Debug)]
 enum Target {
     Host,
-    /// The cluster DNS itself: the lookup continues in the main block.
+    /// The query is forwarded to the cluster DNS itself, so the lookup continues in the main server block of the DNS configuration.
     Main,
     Resolvers(Arc<Forwarder>),
 }
@@ -92,7 +92,8 @@ impl Forward {
         within(&self.from, name) && !within(&self.except, name)
     }
 
-    /// Returns the outcome that forwards the query, or `None` if the lookup continues in the main block.
+    /// Returns the outcome that forwards the query to this directive's resolvers, or `None` if the lookup continues in the Corefile's main
+    /// server block.
     pub(super) fn outcome(&self) -> Option<Outcome> {
         match &self.target {
             Target::Host => Some(Outcome::Forward(None)),

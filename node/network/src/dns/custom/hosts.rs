@@ -1,4 +1,5 @@
-//! The directive `hosts`: addresses and names as in `/etc/hosts`, in its block or in another key of the ConfigMap.
+//! The Corefile directive `hosts`, which maps names to addresses in the format of `/etc/hosts`. The entries are in the directive's block,
+//! or in another key of the ConfigMap.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

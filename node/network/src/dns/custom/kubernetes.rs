@@ -1,4 +1,4 @@
-//! The directive `kubernetes`: the cluster's names, also under further domains.
+//! The CoreDNS directive `kubernetes`, which serves the cluster's DNS names under additional domains too.
 
 use hickory_proto::rr::{Name, RecordType};
 

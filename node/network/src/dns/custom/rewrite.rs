@@ -1,4 +1,5 @@
-//! The directive `rewrite name`. Responses always get back the name that was asked for, as with `answer auto`.
+//! The CoreDNS directive `rewrite name`. A response always has the name that the client originally asked for, as with the option `answer
+//! auto`.
 
 use hickory_proto::rr::Name;
 use regex::Regex;

@@ -1,6 +1,6 @@
-//! The syntax of a Corefile: words, lines and blocks in braces.
+//! Parses the syntax of a Corefile: words, lines and blocks in braces.
 //!
-//! Pure. It must not know what a directive means.
+//! It does no I/O, and must not depend on the meaning of any directive.
 
 /// The deepest that blocks may be nested.
 const MAX_DEPTH: usize = 8;

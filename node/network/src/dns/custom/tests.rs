@@ -1,4 +1,4 @@
-//! Tests of `coredns-custom`.
+//! Tests of the custom DNS configuration that is read from the ConfigMap `coredns-custom`.
 
 use expect_test::expect;
 use hickory_proto::rr::{RData, Record};
@@ -100,7 +100,7 @@ fn a_zone_file_is_served() {
 }
 
 #[test]
-fn longest_zone_wins_and_no_zone_hides_the_cluster_domain() {
+fn longest_matching_custom_zone_is_used_but_none_overrides_the_cluster_domain() {
     let servers = "local, 10.1.2.0/23 { forward . 192.0.2.53 [2001:db8::53]:5353 }
         a.local { forward . /etc/resolv.conf { except no.a.local } }
         old { rewrite name suffix .old .svc.cluster.local
@@ -137,7 +137,7 @@ fn hosts_directive_answers_forward_and_reverse_queries() {
 }
 
 #[test]
-fn rewrites_and_templates_apply() {
+fn corefile_rewrite_and_template_directives_change_the_dns_answers() {
     let text = r#"rewrite name Git.example.org git.ns.svc.cluster.local
         rewrite continue name prefix old- new-
         rewrite name substring .test. .prod.
@@ -256,7 +256,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_config_map_key_does_not_break_an_earlier_key(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
+    fn arbitrary_text_in_later_config_map_keys_does_not_break_an_earlier_key(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
         let (custom, _) = read(&[
             ("a.server", "good { hosts { 192.0.2.1 good } }"),
             ("b.server", &text),

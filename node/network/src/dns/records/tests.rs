@@ -208,7 +208,7 @@ fn single_endpoints_have_their_own_dns_records() {
 }
 
 #[test]
-fn pod_version_apex_and_unknown_names_get_the_expected_answers() {
+fn dns_answers_correctly_for_pod_names_dns_version_the_zone_apex_and_unknown_names() {
     check(
         "10-42-0-7.ns.pod.cluster.local.",
         RecordType::A,

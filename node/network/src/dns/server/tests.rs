@@ -159,7 +159,7 @@ async fn unresponsive_resolver_is_skipped_until_it_recovers() {
 }
 
 #[tokio::test]
-async fn alias_chains_and_large_responses_pass_through_upstream_resolvers() {
+async fn alias_chains_and_large_responses_are_resolved_through_upstream_resolvers() {
     let (_upstream, address) = Upstream::start().await;
     let alias = |to: &str| json!({"type": "ExternalName", "externalName": to});
     let services = [
@@ -270,7 +270,7 @@ async fn addresses_in_forwarded_responses_are_rotated() {
 }
 
 #[tokio::test]
-async fn a_malformed_query_gets_formerr_and_the_do_bit_is_copied() {
+async fn dns_server_copies_the_dnssec_ok_bit_and_answers_a_truncated_query_with_formerr() {
     let client = start(Ipv4Addr::LOCALHOST.into(), &[], "");
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     let exchange = async |query: &[u8]| {

@@ -1,11 +1,12 @@
-//! Tests that a pod can send only from its own addresses, and only through the routing layer. Each bypass is first shown to work without
-//! policies.
+//! Tests that a pod can send packets only from its own addresses, and only through the node's IP routing. Each test first shows that the
+//! attempted bypass works while there are no policies.
 
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 
 use super::*;
 
-/// Whether a datagram from `source` in one pod to `to` arrives in another.
+/// Sends UDP datagrams from the address `source` in the pod `from` to the address `to`. Returns whether one arrives in the pod `receiver`
+/// within `limit`.
 fn arrives(from: &Host, source: &str, receiver: &Host, to: &str, limit: Duration) -> bool {
     let any = if to.contains(':') {
         "[::]:0"
@@ -38,7 +39,7 @@ fn arrives(from: &Host, source: &str, receiver: &Host, to: &str, limit: Duration
     }
 }
 
-/// The address that `ip -brief` shows for one device.
+/// Runs `ip -brief` with the arguments `what` on `host`, and returns the address that it shows for the device.
 fn own(host: &Host, what: &str) -> String {
     let text = host.net.sh(&format!("ip -brief {what}"));
     let word = text.split_whitespace().nth(2).expect("an address");
@@ -55,7 +56,7 @@ fn link_local(host: &Host) -> String {
 }
 
 #[test]
-fn bridged_frames_do_not_bypass_policies() {
+fn policies_also_apply_to_frames_that_the_bridge_forwards_directly_between_pods() {
     if !can_run() {
         return;
     }

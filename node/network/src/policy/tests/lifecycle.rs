@@ -13,7 +13,7 @@ fn tables(node: &Node) -> usize {
 }
 
 #[test]
-fn pod_is_protected_once_admitted_and_inherits_nothing_from_a_former_pod() {
+fn policies_apply_as_soon_as_a_pod_is_admitted_and_it_inherits_nothing_from_a_former_pod() {
     if !can_run() {
         return;
     }

@@ -15,7 +15,8 @@ fn all_but(n: usize) -> Value {
     json!({"matchExpressions": [{"key": "n", "operator": "NotIn", "values": [n.to_string()]}]})
 }
 
-/// Returns the test cases: the dimensions that are multiplied, the specs of the policies, and whether they cut off a namespace of 500 pods.
+/// Returns test cases of policies in which two large lists multiply each other's size. Each case has a description of the two lists, the
+/// specs of the policies, and whether the policies are so large that a namespace of 500 pods is denied all traffic.
 fn products() -> [(&'static str, Vec<Value>, bool); 5] {
     let selector = |n| json!({"podSelector": all_but(n)});
     let block = |n: usize| json!(format!("10.{}.{}.1/32", n / 250, n % 250));
@@ -54,7 +55,7 @@ fn products() -> [(&'static str, Vec<Value>, bool); 5] {
 }
 
 #[test]
-fn large_policies_stay_within_limits_or_cut_off_only_their_namespace() {
+fn large_policies_keep_the_ruleset_bounded_and_block_pods_only_in_their_own_namespace() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4],

@@ -1,5 +1,5 @@
-//! Tests every connection among random policies, pods and namespaces on two nodes against a simple model of the API's documentation. The
-//! model works on the API's JSON, and shares no code with the rules.
+//! Generates random NetworkPolicies, pods and namespaces on two nodes, and compares the verdict on every connection with a simple model of
+//! the documented API behaviour. The model works on the objects' JSON, and shares no code with the rule generation.
 
 use ipnet::IpNet;
 use network_policy::Key;
@@ -228,8 +228,9 @@ impl World {
         updates
     }
 
-    /// Returns the probes from a pod, or from the outsider: to every pod, directly or through its Service, to the outsider, and to the
-    /// pod's own node.
+    /// Returns the test connections from the pod `source`, or from a host outside the cluster if it is `None`, each with its expected
+    /// verdict. They go to every pod, directly or, with `by_service`, through its Service. Those from a pod also go to the outside host and
+    /// to the pod's own node.
     fn probes(&self, source: Option<usize>, by_service: bool) -> Vec<Probe> {
         let mut probes = Vec::new();
         for (family, outsider) in OUTSIDER.iter().enumerate() {
@@ -266,7 +267,8 @@ fn service(pod: usize) -> [IpAddr; 2] {
     [format!("10.43.1.{pod}"), format!("fd43::1:{pod}")].map(|ip| ip.parse().expect("an address"))
 }
 
-/// Links the nodes, and the outsider to the first; gives each pod a Service as the proxy would.
+/// Connects the two nodes to each other, and the external host `outsider` to the first node. It also gives each pod a Service address, with
+/// NAT rules like those of the proxy.
 fn connect(nodes: &[Node; 2], outsider: &Host) {
     nodes[0].host.net.plug("peer", &nodes[1].host.net);
     nodes[0].host.net.plug("outside", &outsider.net);

@@ -1,4 +1,5 @@
-//! Tests that a plan that is updated with random changes equals a plan built from scratch, and that tables with its edits applied do too.
+//! Tests that updating a policy plan incrementally, with random changes, gives the same plan as building it from scratch. The same must
+//! hold for the nftables tables to which the plan's edits are applied.
 
 use network_policy::{Key, Pod};
 

@@ -14,8 +14,8 @@ fn config() -> ProxyConfig {
     }
 }
 
-/// Compares the rules that a Service adds to those of an empty cluster with `expect`. Its endpoints are 10.42.0.2 on this node and
-/// 10.42.1.2 on another.
+/// Asserts that the iptables rules that a Service adds to those of an empty cluster match `expect`. The tests use the endpoints 10.42.0.2
+/// on this node and 10.42.1.2 on another.
 fn check(
     spec: serde_json::Value,
     endpoints: &[(&str, &str)],

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Chains by name, each with its rules.
 pub(in crate::proxy) type Chains = BTreeMap<String, Vec<String>>;
 
-/// The chains of the proxy in both tables.
+/// The proxy's chains in the iptables tables `nat` and `filter`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::proxy) struct Tables {
     pub(in crate::proxy) nat: Chains,

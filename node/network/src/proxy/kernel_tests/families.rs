@@ -1,4 +1,5 @@
-//! A dual-stack node: the same packets in both families, load balancers' addresses, and changes of single Services.
+//! Tests the service proxy on a dual-stack node: that packets are treated alike in both IP families, that load balancer addresses work, and
+//! that changes of single Services are applied.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 use super::*;
 use crate::services::Key;
 
-/// The addresses of one family.
+/// The addresses that the tests use for one IP family.
 struct Addresses {
     node: &'static str,
     outside: &'static str,
@@ -92,7 +93,8 @@ impl DualStack {
         }
     }
 
-    /// Changes the Service `web` with the cluster IPs of [`BOTH`].
+    /// Creates or updates the Service `web` with the cluster IPs of [`BOTH`], the given `spec` and `status`, and the test pods with the
+    /// indexes `pods` as its endpoints.
     fn serve(&mut self, spec: Value, status: Value, pods: &[usize]) {
         self.serve_as(
             "web",
@@ -340,7 +342,7 @@ fn disabled_service_proxy_serves_only_host_ports() {
 /// Checks that incremental changes of single Services give the same nftables table as writing it at once, and that none of them replaces
 /// the table.
 #[test]
-fn incremental_service_changes_equal_a_table_written_at_once() {
+fn incremental_service_updates_give_the_same_nftables_table_as_a_full_rewrite() {
     if let Some(reason) = missing(&["nft", "ip"]) {
         testbed_core::skip::because(reason);
         return;

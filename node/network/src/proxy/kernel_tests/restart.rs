@@ -4,7 +4,7 @@ use super::*;
 
 const CLIENTS: std::ops::Range<u8> = 100..116;
 
-/// The pod that each of many clients gets.
+/// Connects to the Service once from each client address, and returns the index of the pod that answered each client.
 fn pods_of_clients(testbed: &Testbed) -> Vec<usize> {
     let pod_of = |client| {
         let route = format!("route replace 10.43.0.5 via 192.0.2.2 src 192.0.2.{client}");

@@ -1,4 +1,5 @@
-//! Tests that the agent restores whatever another program undoes: a table of commands, verified by what `ip`, `nft` and `iptables` show.
+//! Tests that the agent restores its network configuration after another program has changed or removed it. Each command in a table makes
+//! one such change, and the output of `ip`, `nft` and `iptables` must then return to what it was.
 
 use ::health::Health;
 use tokio::sync::watch;
@@ -59,7 +60,7 @@ const IPTABLES: [&str; 3] = [
     "iptables -t nat -F OUTPUT",
 ];
 
-/// The agent's tasks in the node's namespace, until this is dropped.
+/// The agent's tasks, running in the test node's network namespace. Dropping this stops them.
 struct Agent {
     services: Arc<ServiceCache>,
     health: Health,
@@ -233,7 +234,7 @@ fn iptables_rules_are_restored_after_external_changes() {
 }
 
 #[test]
-fn without_a_master_rules_stay_and_checkpoints_restore_what_is_lost() {
+fn without_a_master_the_rules_keep_working_and_deleted_rules_are_restored_from_checkpoints() {
     let Some((testbed, agent)) = testbed(ProxyMode::Nftables) else {
         return;
     };
@@ -276,7 +277,7 @@ fn without_a_master_rules_stay_and_checkpoints_restore_what_is_lost() {
 /// Checks that the proxy does not replace its table after its own changes or changes to other tables. A replaced table would get another
 /// handle, and clients would lose their session affinity.
 #[test]
-fn own_changes_and_unrelated_tables_trigger_no_restoration() {
+fn rules_are_not_rebuilt_after_the_proxys_own_changes_or_changes_to_unrelated_tables() {
     let Some((testbed, agent)) = testbed(ProxyMode::Nftables) else {
         return;
     };

@@ -19,7 +19,7 @@ pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
     set
 }
 
-/// The sets that all Services share, empty.
+/// Returns a ruleset that declares the nftables sets and maps that all Services share, without any elements.
 pub(super) fn sets(family: IpFamily) -> Ruleset {
     let (mut set, ip, port) = (
         Ruleset::default(),
@@ -141,9 +141,11 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     }
 }
 
-/// Exempts queries to the cluster DNS from connection tracking. kube-proxy's nftables mode drops a host's new connections to addresses of
-/// the service CIDR that it does not serve, such as that of the cluster DNS, and an untracked packet is never new. Redirected queries need
-/// tracking; the agent's probes are not among them.
+/// Adds rules that exempt the host's queries to the cluster DNS from connection tracking.
+///
+/// kube-proxy's nftables mode drops a host's new connections to addresses in the service CIDR that it does not serve, such as that of the
+/// cluster DNS. An untracked packet never counts as a new connection, so it passes. Queries that are redirected to another address stay
+/// tracked, because they need it. The agent's own probes are not redirected.
 fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
     let (ip, loopback) = (IpFamily::of(dns).nft(), IpFamily::of(dns).loopback());
     let untracked = [

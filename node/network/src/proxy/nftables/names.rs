@@ -8,7 +8,7 @@ use crate::services::{ServiceInfo, ServicePort};
 
 /// The maximum length of a chain name in bytes. A hash in the name keeps truncated names distinct.
 pub(super) const MAX_NAME_BYTES: usize = 100;
-/// How many digits of a hash a name carries.
+/// The number of hash digits in the name of an nftables chain.
 const HASH_DIGITS: usize = 10;
 
 /// The names of a service port's chains: readable, unique and short enough.
@@ -44,7 +44,7 @@ impl Names {
     }
 }
 
-/// An address as part of a name, which may have no colon.
+/// Formats an IP address for use in an nftables name. Colons are replaced by dots, because a name may not contain them.
 pub(super) fn identifier(ip: IpAddr) -> String {
     ip.to_string().replace(':', ".")
 }

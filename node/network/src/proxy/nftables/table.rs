@@ -1,6 +1,8 @@
-//! Tracks which Service uses which part of the proxy's table, so that the transactions for a change follow from the changed Services alone.
+//! Tracks which Service uses which part of the proxy's nftables table, so that the transactions for a change can be computed from the
+//! changed Services alone. It does no I/O.
 //!
-//! Services share chains and sets, and may claim the same element, as two with one external IP do; the first by name gets it. Pure.
+//! Services share chains and sets. Two Services may claim the same set element, for example if they have the same external IP. The Service
+//! whose name sorts first gets the element.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,7 +14,8 @@ use crate::proxy::ProxyConfig;
 use crate::proxy::plan::Plan;
 use crate::services::Key;
 
-/// The owner of a part of the proxy's table. Of several claims on one element, the earlier variant wins.
+/// The owner of a part of the service proxy's nftables table. If several owners want the same set or map element, the variant that is
+/// declared first gets it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Base,
@@ -20,12 +23,13 @@ enum Owner {
     HostPorts,
 }
 
-/// The table of one family.
+/// The state of the proxy's nftables table for one IP family.
 #[derive(Debug, Default)]
 pub(in crate::proxy) struct Table {
     chain_users: HashMap<String, usize>,
     set_users: HashMap<String, usize>,
-    /// For each set, the value that each owner claims for a key.
+    /// The elements that each owner wants in the table's sets. For each set name, it maps an element's key and its owner to the element's
+    /// value.
     claims: HashMap<String, BTreeMap<(String, Owner), String>>,
 }
 
@@ -44,7 +48,8 @@ impl Table {
         (table, all)
     }
 
-    /// Returns the transactions that bring the table to `plan`. `before` is the result of [`Plan::merge`].
+    /// Returns the nftables transactions that update the table to match `plan`. `before` holds the previous plan of the Services that
+    /// changed and the previous host ports, as returned by [`Plan::merge`].
     pub(in crate::proxy) fn change(
         &mut self,
         before: &Plan,

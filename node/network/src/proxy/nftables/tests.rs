@@ -33,7 +33,8 @@ fn state(spec: serde_json::Value, endpoints: &[(&str, &str)]) -> ServiceState {
     state
 }
 
-/// Compares what a Service adds to the rules of an empty cluster.
+/// Checks that the nftables rules for a Service with this `spec`, `endpoints` and `host_ports` differ from those of an empty cluster by
+/// exactly `expect`.
 fn check(
     spec: serde_json::Value,
     endpoints: &[(&str, &str)],

@@ -48,7 +48,8 @@ pub(super) fn eventually(what: &str, holds: impl Fn() -> bool, shown: impl Fn() 
     }
 }
 
-/// A namespace that forwards both families, and whose addresses work at once.
+/// Creates a network namespace that forwards IPv4 and IPv6. Duplicate address detection is off, so that its new addresses are usable at
+/// once.
 pub(super) fn router() -> Namespace {
     let router = Namespace::new();
     router.sh("cd /proc/sys/net; echo 1 >ipv4/ip_forward; echo 1 >ipv6/conf/all/forwarding; echo 0 >ipv6/conf/default/accept_dad");
@@ -82,7 +83,8 @@ impl Cluster {
         })
     }
 
-    /// The node `nN`, whose `eth0` has `addresses` and leads to the device `to-N` of `network`. It is not started.
+    /// Creates a test node without starting it. With N as the number `n`, the node is named `nN`, and its `eth0` has `addresses` and is
+    /// connected to the device `to-N` in `network`.
     pub(super) fn node(
         &self,
         n: u8,
@@ -211,7 +213,7 @@ impl Node {
         eventually(part, || self.shown().contains(part), state);
     }
 
-    /// Returns the message of the node's condition about broken paths.
+    /// Returns the message of the node condition that reports broken network paths to other nodes, or `None` if there is none.
     pub(super) fn broken(&self) -> Option<String> {
         self.published.borrow().as_ref()?.broken.clone()
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::cluster::{BOTH, Cluster, Node, V4, V6, eventually, router};
 use super::*;
 
-/// Two nodes on one switch; `N` in `addresses` is the node's number.
+/// Creates two nodes that are attached to one switch, and returns the switch's namespace and the nodes. Each node gets `addresses`, with
+/// `N` replaced by the node's number.
 fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) {
     let switch = Namespace::new();
     switch.sh("ip link add switch type bridge; ip link set switch up");
@@ -68,7 +69,7 @@ fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
 }
 
 #[test]
-fn vxlan_replaces_direct_routes_when_the_switch_drops_foreign_addresses() {
+fn vxlan_replaces_direct_routes_when_the_switch_drops_packets_from_pod_addresses() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -120,7 +121,7 @@ fn route_mtu_is_lowered_when_the_path_silently_drops_large_packets() {
 }
 
 #[test]
-fn both_ip_families_cross_an_ipv6_router_with_a_small_mtu() {
+fn ipv4_and_ipv6_pod_traffic_crosses_an_ipv6_router_with_a_small_mtu() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -299,7 +300,7 @@ fn has_wireguard() -> bool {
 }
 
 #[test]
-fn wireguard_without_its_module_fails_the_check_and_routes_nothing() {
+fn wireguard_without_its_kernel_module_fails_the_health_check_and_adds_no_plain_route() {
     let Some(cluster) = Cluster::new(Backend::WireGuard, V4) else {
         return;
     };

@@ -9,15 +9,16 @@ use super::ServiceCache;
 use crate::checkpoint::Checkpoint;
 use crate::services::{CHECKPOINT, LocalEndpoints, ServiceState, Snapshot};
 
-/// The part of the checkpoint that is read here.
+/// The part of the checkpoint that the Service cache reads during an outage: the saved Services and EndpointSlices.
 #[derive(Deserialize)]
 struct Saved {
     services: Snapshot,
 }
 
 impl ServiceCache {
-    /// Replaces the endpoints of this node, until [`Self::forget_local_endpoints`]. Meanwhile the masters' changes take effect
-    /// only at the next call. Services that were never listed come from the checkpoint in `agent_dir`.
+    /// Overrides the endpoints on this node with `local`, until [`Self::forget_local_endpoints`] is called. While the override is active,
+    /// changes from the masters take effect only at the next call of this method. If Services have not been listed from the API yet, they
+    /// are loaded from the checkpoint in `agent_dir`.
     pub fn set_local_endpoints(&self, local: &LocalEndpoints<'_>, agent_dir: &Path) {
         let mut masters = self.masters.lock();
         if masters.is_none() {
@@ -37,7 +38,8 @@ impl ServiceCache {
         }
     }
 
-    /// Discards the node's own endpoints and returns to the masters' state.
+    /// Discards the endpoints that the node derived from its own pods while it was offline, and restores the Services and endpoints that
+    /// the masters last sent.
     pub fn forget_local_endpoints(&self) {
         let mut masters = self.masters.lock();
         if let Some(masters) = masters.take() {
@@ -55,7 +57,8 @@ impl ServiceCache {
         self.with_masters_state(|state| state.snapshot())
     }
 
-    /// Gives `change` the state that the watches write to.
+    /// Calls `change` with the Service state that comes from the masters, which the API watches update. During an outage that is the copy
+    /// that was set aside, and otherwise it is the state that readers see.
     pub(super) fn with_masters_state<T>(&self, change: impl FnOnce(&mut ServiceState) -> T) -> T {
         match self.masters.lock().as_mut() {
             Some(masters) => change(masters),

@@ -34,7 +34,8 @@ fn pod(words: &str) -> Arc<Pod> {
     Arc::new(from_value(pod).unwrap())
 }
 
-/// The ready endpoints with their hints.
+/// Returns the ready endpoints of the test's Service as one sorted string. Each address is followed by the node names in its topology
+/// hints.
 fn ready(cache: &ServiceCache) -> String {
     let mut found = Vec::new();
     for slice in cache.state().slices(&("n".into(), "db".into())) {

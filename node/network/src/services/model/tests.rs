@@ -1,4 +1,4 @@
-//! Tests of the reduced Services and slices.
+//! Tests of the network module's model of Services and EndpointSlices, which keeps only the fields that it needs.
 
 use serde_json::json;
 
@@ -9,7 +9,7 @@ fn service(value: serde_json::Value) -> ServiceInfo {
 }
 
 #[test]
-fn api_service_is_reduced_to_the_needed_fields() {
+fn service_object_is_converted_to_the_fields_that_the_node_needs() {
     let info = service(json!({
         "metadata": {"namespace": "ns", "name": "web"},
         "spec": {

@@ -1,4 +1,4 @@
-//! Tests of the indexes.
+//! Tests of the indexes that `ServiceState` keeps over Services and EndpointSlices.
 
 use serde_json::json;
 
@@ -19,7 +19,7 @@ fn slice(name: &str, address: &str) -> SliceInfo {
 }
 
 #[test]
-fn service_state_indexes_follow_changes() {
+fn service_state_indexes_are_updated_when_services_and_slices_change() {
     let address: IpAddr = "10.42.0.5".parse().expect("address");
     let mut state = ServiceState::default();
     let web =
@@ -50,7 +50,7 @@ proptest::proptest! {
     /// Checks that the computed changes turn any Service state into any other, both as the DNS process receives them and as a checkpoint
     /// stores them.
     #[test]
-    fn computed_changes_turn_any_service_state_into_any_other(
+    fn applying_the_diff_between_two_service_states_turns_the_first_into_the_second(
         states in proptest::collection::vec(proptest::collection::vec((0..4_u8, 0..3_u8), 0..6), 1..5),
     ) {
         let (mut copy, mut sent) = (ServiceState::default(), Snapshot::default());

@@ -76,8 +76,8 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     }
 }
 
-/// Returns the first value of `key` in an environment file, or an empty string if it has none. Fails with the number of an earlier invalid
-/// line and the reason.
+/// Returns the first value of `key` in an environment file, or an empty string if the file does not have the key. If an invalid line is
+/// found first, it fails with that line's number and the reason.
 fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {

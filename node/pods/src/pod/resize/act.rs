@@ -94,7 +94,8 @@ impl Worker {
         recorder.normal(pod, None, "ResizeCompleted", message);
     }
 
-    /// Records that a container starts, or goes on, with these resources.
+    /// Records the resources in the spec of `container` as actuated. It is called when the container starts with these resources or
+    /// continues to run with them.
     pub(in crate::pod) fn actuated(&self, pod: &Pod, container: &Spec) {
         if spec::container(pod, &container.name).is_none() {
             return;

@@ -140,7 +140,7 @@ fn resize_state_is_reported_in_pod_conditions() {
 }
 
 #[test]
-fn pod_level_limits_are_applied_to_containers_without_limits_and_then_to_the_pod() {
+fn a_pod_level_resize_first_updates_containers_without_own_limits_and_then_the_pod() {
     let check = |own: Value, inherited: Option<&str>, expect: [usize; 2]| {
         let limit = |memory: &str| serde_json::from_value(json!({"limits": {"memory": memory}}));
         let mut pod = pod(own.clone(), Value::Null);

@@ -1,11 +1,11 @@
-//! Resolves the `Location` of a redirect against the URL that was requested. Pure.
+//! Resolves the `Location` of a redirect against the URL that was requested. It does no I/O.
 
 use url::{Position, Url};
 
 use super::{RequestError, Target};
 
 impl Target {
-    /// The target of the next request.
+    /// Returns the target of the request that follows a redirect to `location`.
     pub(super) fn redirected(&self, location: &str) -> Result<Target, RequestError> {
         let invalid = |source| RequestError::Location {
             location: location.into(),

@@ -1,4 +1,5 @@
-//! Sends one request over a connection. It accepts what Go's client accepts, since applications are tested against the kubelet.
+//! Sends one HTTP request over a connection. It accepts the same nonstandard responses as Go's HTTP client, because applications are tested
+//! against the kubelet, which uses that client.
 
 use http::Response;
 use http_body_util::Empty;
@@ -8,7 +9,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The maximum number of response headers. It is high because Go limits only the total size of the head.
+/// The maximum number of headers in the response to an HTTP probe. It is high because the kubelet's Go client limits only their total size,
+/// and not their number.
 const MAX_HEADERS: usize = 1000;
 const MAX_HEAD_BYTES: u32 = 256 << 10;
 

@@ -46,7 +46,7 @@ async fn exec_probe_times_out_if_its_command_keeps_its_output_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reset_cri_call_gives_unavailable_and_stopping_a_missing_container_or_sandbox_succeeds() {
+async fn reset_connection_gives_unavailable_and_not_found_counts_as_success_only_for_stop_calls() {
     let cri = serve(|_, _| ready(Outcome::Reset));
     assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Unavailable, 0));
     let cri = serve(|_, _| ready(Outcome::Error(Status::not_found(""))));

@@ -1,4 +1,4 @@
-//! The claims that pods of this node use, and what their drivers have prepared. Pure.
+//! Tracks the ResourceClaims that pods of this node use, and the devices that their DRA drivers have prepared. It does no I/O.
 //!
 //! Upstream: `pkg/kubelet/cm/dra/claiminfo.go`.
 

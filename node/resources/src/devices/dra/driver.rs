@@ -169,7 +169,7 @@ impl Driver {
         reports.get(&key).map(|(health, _)| health.clone())
     }
 
-    /// Keeps the connection and the health of devices up to date. Never returns.
+    /// Keeps track of whether the DRA driver is connected, and of the health of its devices. Never returns.
     pub(super) async fn monitor(&self) {
         loop {
             let channel = connect(&self.socket).await;

@@ -1,4 +1,4 @@
-//! Which ResourceClaims a pod and its containers refer to, and whether the pod may use them. Pure.
+//! Determines which ResourceClaims a pod and its containers refer to, and whether the pod may use them. It does no I/O.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/resourceclaim`.
 

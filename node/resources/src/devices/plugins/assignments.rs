@@ -1,6 +1,6 @@
-//! The assignment of device plugins' devices to containers, and the choice of devices for a request. Pure.
+//! Records which devices of device plugins are assigned to which containers, and chooses the devices for a request. It does no I/O.
 //!
-//! Two containers have the same device only if they belong to one pod and never run together.
+//! Two containers have the same device only if they belong to one pod and never run at the same time.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/pod_devices.go`.
 
@@ -28,7 +28,7 @@ pub(super) struct Request<'a> {
 pub(super) struct Assignment {
     /// The IDs of the assigned devices; empty while the container waits for them.
     pub(super) ids: Ids,
-    /// The response to `Allocate`, if there was one in this boot.
+    /// The device plugin's response to `Allocate`, or `None` if there has been none since the machine booted.
     pub(super) options: Option<RunOptions>,
 }
 
@@ -39,10 +39,10 @@ pub(super) type OfContainer = BTreeMap<String, Assignment>;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Assignments(BTreeMap<String, BTreeMap<String, OfContainer>>);
 
-/// The healthy devices that a request can be met from.
+/// The healthy devices from which a container's device request can be satisfied.
 #[derive(Debug)]
 pub(super) struct Candidates {
-    /// The devices that are reused from the container's own pod, which it gets in any case.
+    /// The devices that the container reuses from other containers of its pod. The container always gets these devices.
     pub(super) reused: Ids,
     pub(super) free: Ids,
 }
@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_device_has_two_owners(steps in prop::collection::vec(step(), 1..50)) {
+        fn no_device_is_assigned_to_two_containers_that_can_run_at_the_same_time(steps in prop::collection::vec(step(), 1..50)) {
             let (mut all, mut healthy) = (Assignments::default(), ids(0..8));
             let pods = [pod(0), pod(1), pod(2)];
             for step in steps {
@@ -272,7 +272,7 @@ mod tests {
 
         /// Checks that a pod needs no more devices than its effective request. Otherwise a pod that the scheduler has placed might not fit.
         #[test]
-        fn pod_needs_no_more_devices_than_its_effective_request(counts in prop::array::uniform5(0..4usize)) {
+        fn devices_can_be_assigned_to_all_containers_if_the_pods_effective_request_is_available(counts in prop::array::uniform5(0..4usize)) {
             let [init, sidecar, late_init, app, other] = counts;
             let healthy = ids(0..init.max(sidecar + late_init).max(sidecar + app + other));
             let (mut all, pod) = (Assignments::default(), pod(0));

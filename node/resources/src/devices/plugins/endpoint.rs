@@ -1,4 +1,4 @@
-//! The calls to one device plugin. Nothing is decided here.
+//! The gRPC calls to one device plugin. This module makes no allocation decisions.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/endpoint.go`.
 

@@ -153,7 +153,7 @@ fn fake(ids: &'static [&'static str]) -> Fake {
 }
 
 #[tokio::test]
-async fn agent_restart_needs_no_device_plugin_but_a_reboot_waits_for_it() {
+async fn device_allocation_survives_an_agent_restart_but_needs_the_plugin_again_after_a_reboot() {
     let (directory, plugin) = (tempfile::tempdir().unwrap(), fake(&["a", "b"]));
     let agent = Agent::start(directory.path(), "boot");
     agent.plug("first.sock", &plugin).await;
@@ -203,7 +203,7 @@ async fn no_device_is_handed_out_before_it_is_checkpointed() {
 }
 
 #[tokio::test]
-async fn newest_device_plugin_is_used_and_an_absent_plugin_is_forgotten() {
+async fn newest_device_plugin_is_used_and_its_resource_expires_after_all_plugins_disconnect() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(directory.path(), "boot");
     let old = agent.plug("old.sock", &fake(&["a"])).await;

@@ -86,7 +86,8 @@ fn tables(
     Ok(text)
 }
 
-/// Scheme, host and path of an endpoint, completed as k3s does.
+/// Splits a registry endpoint into scheme, host and path, and fills in missing parts with the same defaults as k3s. Returns `None` if the
+/// endpoint is invalid.
 fn split(endpoint: &str) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));

@@ -31,7 +31,8 @@ fn host_of(folder: String) -> String {
     }
 }
 
-/// Makes `output` hold a folder for each registry that `own` applies to. `own` has the texts of `hosts.toml` by folder.
+/// Writes one folder into `output` for each registry that `own` applies to, merged with the registry's files from `external`. Removes all
+/// other folders from `output`. `own` maps folder names to the texts of their `hosts.toml`.
 pub(super) fn write(
     own: &BTreeMap<String, String>,
     external: &Path,
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn external_mirrors_come_first_and_own_mirrors_are_kept() {
+    fn mirrors_from_containerd_certs_d_are_listed_before_those_from_registries_yaml() {
         let directory = tempfile::tempdir().unwrap();
         let [external, output] = ["external", "output"].map(|name| directory.path().join(name));
         for (file, text) in [

@@ -66,7 +66,7 @@ enum Cause {
     Program(PathBuf),
 }
 
-/// The providers of the configuration at `path`, whose programs are in `bin_dir`.
+/// Loads the credential providers from the configuration at `path`. Their programs are in `bin_dir`.
 pub(in crate::images) fn load(path: &Path, bin_dir: &Path) -> Result<Vec<Provider>, ConfigError> {
     let mut providers = Vec::new();
     for path in files(path) {

@@ -13,7 +13,7 @@ use super::ProviderError;
 
 pub type ApiError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The API's service accounts and their tokens.
+/// Access to the API for reading service accounts and requesting their tokens.
 #[async_trait]
 pub trait ServiceAccounts: Sync {
     async fn get(&self, namespace: &str, name: &str) -> Result<ServiceAccount, ApiError>;
@@ -42,7 +42,7 @@ pub(super) struct TokenAttributes {
 pub(super) enum Subject {
     Node,
     Account(Account),
-    /// The provider is not for this pod, which lacks a service account or a required annotation.
+    /// The credential provider does not apply to this pod, because the pod lacks a service account or a required annotation.
     Nobody,
 }
 

@@ -1,5 +1,5 @@
-//! Limits the number of concurrent pulls, and the rate at which pulls begin. A pull beyond a limit waits; with the kubelet, a pull beyond
-//! the rate fails.
+//! Limits the number of concurrent image pulls, and the rate at which pulls begin. A pull that exceeds either limit waits. This differs
+//! from the kubelet, where a pull that exceeds the rate fails.
 //!
 //! Upstream: `pkg/kubelet/images/puller.go`, `helpers.go`.
 
@@ -12,10 +12,11 @@ use tokio::time::{Instant, sleep_until};
 
 pub struct PullLimits {
     slots: Semaphore,
-    /// The time between two pulls at the allowed rate; zero for any rate.
+    /// The minimum time between two image pulls under the rate limit, or zero if there is no rate limit.
     interval: Duration,
     burst: u32,
-    /// The time by which all pulls so far would have begun at the allowed rate.
+    /// The state of the rate limiter: the time by which all image pulls so far would have begun if they had been spaced evenly at the
+    /// allowed rate.
     paid_until: Mutex<Instant>,
 }
 

@@ -25,7 +25,7 @@ const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 /// Credentials that the registry has accepted, without the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PullSecret {
-    /// The uid of a Secret or a service account.
+    /// The UID of the Secret or service account that the credentials came from.
     secret: String,
     hash: String,
 }
@@ -37,7 +37,8 @@ enum Access {
     Holders(Vec<PullSecret>),
 }
 
-/// The pull record of one image: for each name by which pods reference the image, which pods may use it.
+/// The pull record of one image. It maps each name under which pods refer to the image to the credentials that a pod needs in order to use
+/// it, if any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     id: String,
@@ -177,7 +178,8 @@ impl PullRecords {
         let _ = std::fs::remove_file(self.pulling.join(file_name(image)));
     }
 
-    /// Returns whether a pod with these credentials may use the image that is present. If not, the registry must accept them first.
+    /// Returns whether a pod with these credentials may use the image `found`, which is already on the node. If not, the registry must
+    /// first accept the pod's credentials.
     pub(super) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
         let mut state = self.state.lock();
         // Only a pull gives an image a digest in a repository. Without one it came from an archive, whatever pull was cut off.
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_pull_does_not_make_the_image_usable_by_all() {
+    fn image_of_an_interrupted_pull_is_not_usable_by_pods_without_verified_credentials() {
         let directory = tempfile::tempdir().expect("a directory");
         let records = PullRecords::read(directory.path(), None);
         // As when the agent is killed.
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pull_outcome_blocks_an_image_imported_from_an_archive() {
+    fn failed_or_interrupted_pull_does_not_block_use_of_an_image_imported_from_an_archive() {
         let imported = Image {
             repo_digests: Vec::new(),
             ..image("i")

@@ -95,7 +95,8 @@ async fn denied_packets(text: &mut Page, context: &Context) {
     }
 }
 
-/// Writes the metric of the seconds until a certificate expires, which alerts watch.
+/// Writes the metric for the number of seconds until a certificate expires, which alerting rules rely on. `of` is the part of the metric's
+/// name that identifies the certificate.
 fn certificate(text: &mut Page, of: &str, identity: &Identity) {
     if let Some(seconds) = tls::seconds_left(&identity.cert) {
         let name = format!("kubelet_certificate_manager_{of}_ttl_seconds");
@@ -104,7 +105,8 @@ fn certificate(text: &mut Page, of: &str, identity: &Identity) {
     }
 }
 
-/// Writes the metric of the volumes that pods request, and of those that are set up.
+/// Writes the metric `volume_manager_total_volumes`: for each volume plugin, the number of volumes that pods request and the number that
+/// are set up.
 fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1::Pod>]) {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for pod in pods {

@@ -10,7 +10,8 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Deletes a volume and keeps its data. The handle serves as the claim's name and UID.
+/// Deletes the volume `handle` but keeps its data, and returns the time until which the data is kept. `handle` is also used as the name and
+/// UID of the volume's claim.
 pub(super) async fn keep(volumes: &LocalVolumes, handle: &str) -> Result<Option<Timestamp>> {
     let request = KeepRequest {
         claim: format!("shop/{handle}"),
@@ -60,7 +61,7 @@ async fn keep_written(volumes: &LocalVolumes, handle: &str, mib: u64, written: u
 }
 
 #[tokio::test]
-async fn recreated_empty_claim_does_not_displace_the_kept_data() {
+async fn new_volume_for_a_recreated_claim_does_not_remove_the_kept_data_of_the_deleted_claim() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -87,7 +88,7 @@ async fn recreated_empty_claim_does_not_displace_the_kept_data() {
 }
 
 #[tokio::test]
-async fn kept_volume_releases_the_disk_blocks_of_deleted_files() {
+async fn volume_that_is_kept_after_deletion_frees_the_disk_blocks_of_its_deleted_files() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -150,7 +151,7 @@ async fn deleted_volume_is_restored_only_for_its_own_claim() {
 }
 
 #[tokio::test]
-async fn kept_volumes_are_removed_when_their_space_is_needed() {
+async fn retained_deleted_volumes_are_removed_when_their_space_is_needed() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Api(pub kube::Client);
 
 impl Api {
-    /// Sends a request to the API. The response is null if the object does not exist.
+    /// Sends a request to the API, and returns the response body. Returns JSON `null` if the object does not exist.
     async fn send(
         &self,
         method: Method,
@@ -62,7 +62,7 @@ impl Api {
 
 pub enum Action {
     Delete(String),
-    /// A strategic merge patch.
+    /// Applies a strategic merge patch to the object at `path`.
     Patch {
         what: &'static str,
         path: &'static str,

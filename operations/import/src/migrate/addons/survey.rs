@@ -1,4 +1,5 @@
-//! Finds an old add-on in the cluster, and lists the steps that retire it. Only reads.
+//! Finds an add-on of the former distribution in the cluster, and lists the steps that retire it. This module changes nothing in the
+//! cluster.
 
 use anyhow::Result;
 use api_machinery::ObjectExt;
@@ -15,7 +16,8 @@ const LOCAL_PATH: &str = "/apis/storage.k8s.io/v1/storageclasses/local-path";
 const DNS_SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 const DNS_SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices";
 const RANCHER: &str = "rancher.io/local-path";
-/// The directives and options in the Corefiles of kubeadm and k3s whose arguments do not matter here.
+/// The directives and options that appear in the default Corefiles of kubeadm and k3s, separated by spaces. The migration ignores their
+/// arguments.
 const USUAL_WORDS: &str = "errors health lameduck ready kubernetes pods fallthrough ttl prometheus max_concurrent cache disable loop reload loadbalance }";
 const USUAL_LINES: [&str; 5] = [
     ".:53",
@@ -292,7 +294,7 @@ fn unusual_lines(corefile: &str) -> impl Iterator<Item = String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_lines_that_somebody_added_to_the_corefile_are_unusual() {
+    fn only_corefile_lines_added_by_the_user_are_reported_as_unusual() {
         let corefile = ".:53 {\n  errors\n  kubernetes cluster.local {\n    ttl 30\n  }\n  # a comment\n\n  forward . /etc/resolv.conf {\n  }\n  \
                     rewrite  name a b # why\n}\ncorp.example:53 {\n  forward . 192.0.2.53\n}\n";
         assert_eq!(

@@ -1,6 +1,6 @@
-//! The firewall commands that open ports to the cluster's machines, as `docs/requirements.md` shows them. Pure.
+//! Builds the firewall commands that open ports to the cluster's machines, as `docs/requirements.md` shows them. It does no I/O.
 //!
-//! Each command restricts the source, because VXLAN has no authentication and no outsider needs the other ports.
+//! Each command restricts the source addresses, because VXLAN has no authentication and no host outside the cluster needs the other ports.
 
 use ipnet::IpNet;
 
@@ -13,7 +13,7 @@ pub(super) enum Firewall<'a> {
     Nftables(&'a str),
 }
 
-/// The source addresses that may connect.
+/// The range of source addresses that a suggested firewall rule allows.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source {
     pub(super) is_ipv6: bool,

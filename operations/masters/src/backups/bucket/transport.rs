@@ -91,7 +91,8 @@ async fn content_md5(mut body: HttpRequestBody) -> Result<HeaderValue, HttpError
         .expect("base64 is a header value"))
 }
 
-/// Removes the subfolders from a listing. Nothing uses them, and the library rejects the whole listing for one with an empty name.
+/// Removes the subfolders (`CommonPrefixes`) from a bucket's XML listing. They are not needed, and the object storage library rejects the
+/// whole listing if one of them has an empty name.
 fn without_folders(listing: &str) -> String {
     let mut parts = listing.split("<CommonPrefixes>");
     let first = parts.next().unwrap_or_default();

@@ -19,7 +19,8 @@ use super::names::{SNAPSHOTS, SegmentName, SnapshotName, Timeline, sortable};
 use crate::backups::{Bucket, SPARE_BYTES, save, status};
 
 const SUBFOLDER: &str = "continuous";
-/// The timeout of all requests to a bucket except the transfer of a snapshot. It leaves time to retry before compaction.
+/// The timeout of all requests to a bucket except the transfer of a snapshot. It is short enough that a request can be retried before the
+/// store compacts its history.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The timeout of the first attempt to upload a segment, in addition to its transfer time on a slow link. After it, the segment is sent
 /// again on a new connection.
@@ -55,7 +56,7 @@ impl Archive {
         Ok(all)
     }
 
-    /// The segments that end at `revision` or later, in the order of their ends.
+    /// Returns the names of the backup segments of `timeline` that end at `revision` or later, sorted by their last revision.
     pub(super) async fn segments(
         &self,
         timeline: Timeline,

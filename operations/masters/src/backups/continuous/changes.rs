@@ -1,4 +1,5 @@
-//! Collects the store's changes into segments, and uploads one at a time. Changes that wait meanwhile stay in the store's history.
+//! Collects the store's changes into backup segments, and uploads one segment at a time. Changes that are made during an upload wait in the
+//! store's history.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use super::segment::{Change, Segment};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 use crate::{heartbeat, versions, witness};
 
-/// The key in the store that holds the [`Position`] of an idle leader.
+/// The store key under which the leader records the [`Position`] of the continuous backup while there are no changes to upload.
 pub const IDLE_KEY: Bytes = Bytes::from_static(b"/xebec/backup");
 const LEASES: &str = "/registry/leases/";
-/// The size of keys and values, in bytes, at which a segment is uploaded at once.
+/// The total size of a segment's keys and values, in bytes, at which the segment is uploaded without further waiting.
 const FULL_BYTES: usize = 4 << 20;
 /// The time to live that a segment records for a lease which had already expired or been revoked when the segment was written.
 const ENDED_LEASE_SECONDS: i64 = 60;
@@ -34,7 +35,7 @@ pub struct Position {
     /// The revision of the last change in the archive.
     pub uploaded: i64,
     pub time: Timestamp,
-    /// The revision up to which no further change needs an upload.
+    /// The revision up to which the store's changes have been examined. Each of them has either been uploaded or needs no upload.
     pub seen: i64,
 }
 
@@ -125,8 +126,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Adds to a segment the times to live of the leases that its changes name. If this fails or is dropped, the remaining leases count as
-    /// ended.
+    /// Records in a backup segment the TTL of each lease that the segment's changes refer to. If the call fails or is cancelled, the leases
+    /// that it has not looked up yet are recorded as expired.
     async fn add_leases(&self, segment: &mut Segment) -> Result<(), Error> {
         for change in segment.changes.iter().filter(|change| change.lease != 0) {
             segment.leases.insert(change.lease, ENDED_LEASE_SECONDS);
@@ -163,7 +164,8 @@ impl Backup {
         Ok(Position::at_segment(&name))
     }
 
-    /// Collects changes until a segment is due, or until the revision `last`. Returns `None` if nothing up to there needs an upload.
+    /// Collects the store's changes into a backup segment until the segment is due for upload, or until the revision `last` is reached.
+    /// Returns `None` if no change up to that revision needs to be uploaded.
     async fn collect(
         &self,
         watcher: &mut Watcher,

@@ -1,4 +1,5 @@
-//! The start of a leader's backup: it continues the last timeline if it can prove that nothing is missing, or else begins a new one.
+//! Starts the continuous backup on a master that has become the leader. It continues the backup's last timeline if it can prove that no
+//! change is missing from it, and otherwise begins a new timeline.
 
 use std::convert::Infallible;
 
@@ -88,7 +89,8 @@ impl Backup {
         }
     }
 
-    /// Returns the position at which the timeline of `newest` ends, if the store's history continues it.
+    /// Returns the position from which the backup can resume: the end of the archived history that the snapshot `newest` belongs to.
+    /// Returns `None` if the store's history is not a continuation of it.
     async fn resume(
         &self,
         newest: &SnapshotName,

@@ -1,4 +1,5 @@
-//! Reads an archive: the periods that it covers, and the state at one moment. It never returns a moment other than the requested one.
+//! Reads a backup archive: the time ranges that it covers, and the store's state at a given point in time. It never returns the state at
+//! any time other than the requested one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +36,7 @@ pub struct Moment {
     leases: BTreeMap<i64, i64>,
     revision: i64,
     time: Timestamp,
-    /// The errors for which newer snapshots could not be used.
+    /// The errors that kept newer snapshots from being used for this restore.
     pub warnings: Vec<Error>,
 }
 
@@ -53,7 +54,8 @@ enum Stop {
 }
 
 impl Moment {
-    /// Reads and verifies all that the restore needs. A snapshot in a bucket is saved as `download`, which the caller removes.
+    /// Reads and verifies the snapshot and the changes from the `archive` that are needed to restore to `target`. If the snapshot is in a
+    /// bucket, it is downloaded to the file `download`, which the caller must remove.
     pub async fn fetch(archive: &Archive, target: Target, download: &Path) -> Result<Self, Error> {
         let all = archive.snapshots().await?;
         let first = all
@@ -173,7 +175,8 @@ impl Moment {
     }
 }
 
-/// Returns the snapshots that a restore can start from, the best first. They belong to the last timeline that had begun at the target.
+/// Returns the snapshots from which a restore to `target` can start, the best first. They all belong to the latest backup timeline that had
+/// begun by the target time.
 fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
     let mut starts: Vec<_> = all
         .iter()

@@ -1,4 +1,5 @@
-//! The names of an archive's files. They say enough to find gaps and to plan a restore without reading a file. Pure.
+//! The file names in a continuous backup's archive. The names alone are enough to find gaps and to plan a restore, without reading any
+//! file. This module does no I/O.
 
 use std::fmt;
 
@@ -85,7 +86,7 @@ impl SegmentName {
     }
 }
 
-/// The revision and the time up to which the sorted segments follow a snapshot without a gap.
+/// Returns the last revision, and its time, that can be reached from the snapshot `start` by applying the sorted `segments` without a gap.
 pub fn reach(start: &SnapshotName, segments: &[SegmentName]) -> (i64, Timestamp) {
     let mut end = (start.revision, start.time);
     for name in segments {

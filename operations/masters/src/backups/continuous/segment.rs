@@ -1,4 +1,5 @@
-//! The content of a segment: changes with their times, as protobuf in gzip, whose checksum and length reveal damage. Pure.
+//! The format of a backup segment: changes with their times, as gzip-compressed protobuf. The checksum and length in the gzip format reveal
+//! damage. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -24,7 +25,7 @@ pub struct Segment {
     /// The segment's changes, as whole revisions in order.
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
-    /// The time to live, in seconds, of each lease of the store that a change names.
+    /// The time to live, in seconds, of each store lease that a change in this segment refers to, by lease ID.
     #[prost(btree_map = "int64, int64", tag = "4")]
     pub leases: BTreeMap<i64, i64>,
 }

@@ -1,4 +1,5 @@
-//! The snapshots within a timeline: when the next one is due, and what retention deletes after it.
+//! Takes the snapshots of the continuous backup within one timeline. It decides when the next snapshot is due, and what the retention
+//! policy deletes afterwards.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,7 +15,8 @@ use super::changes::Position;
 use super::names::{SnapshotName, Timeline, reach};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 
-/// The maximum time between two snapshots. It bounds the segments that a restore reads, and what one damaged segment costs.
+/// The maximum time between two snapshots. It limits how many backup segments a restore must read, and how many changes are lost if one
+/// segment is damaged.
 const LONGEST_PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// The tolerated difference between masters' clocks.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -38,7 +40,8 @@ impl Backup {
         Ok((name, stream))
     }
 
-    /// Returns a checksum of the members' names and addresses, by which a restore tells a master from a copy.
+    /// Returns a checksum of the members' names and peer URLs. A restore uses it to tell whether it restores a master of the original
+    /// cluster or creates a copy of that cluster.
     fn members(&self) -> u32 {
         let mut sum = flate2::Crc::new();
         for member in self.store.status().members {
@@ -47,8 +50,8 @@ impl Backup {
         sum.sum()
     }
 
-    /// Takes a snapshot whenever one is due. It returns only if the archive has lost the newest snapshot; other failures do not block the
-    /// segments.
+    /// Takes a snapshot for the continuous backup whenever one is due. It returns, with an error, only if the archive has lost the newest
+    /// snapshot. After any other failure it keeps running, so that the upload of segments continues.
     pub(super) async fn keep_snapshots(
         &self,
         mut newest: SnapshotName,
@@ -147,9 +150,10 @@ impl Backup {
     }
 }
 
-/// Returns how many of the oldest snapshots are not needed to restore any moment within the retention.
+/// Returns how many of the oldest snapshots can be deleted, because no restore to a time within `retention` needs them. `times` are the
+/// times of the snapshots, oldest first.
 ///
-/// The retention counts back from the snapshot before the newest, so one jump of the clock deletes nothing.
+/// The retention period counts back from the second-newest snapshot, so that a single jump of the clock deletes nothing.
 fn expired(times: &[Timestamp], now: Timestamp, retention: Duration) -> usize {
     let [.., previous, _] = times else { return 0 };
     let horizon = now
@@ -171,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_keeps_the_snapshot_for_its_oldest_moment_despite_clock_jumps() {
+    fn snapshots_needed_to_restore_within_the_retention_period_are_kept_despite_clock_jumps() {
         let at = |second: &i64| Timestamp::from_second(*second).unwrap();
         for (times, now, expect) in [
             (&[100][..], 900, 0),

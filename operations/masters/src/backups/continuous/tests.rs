@@ -244,7 +244,7 @@ async fn retention_survives_a_clock_jump_and_later_deletes_old_backups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_recovers_from_an_archive_that_fails_diverges_or_is_emptied() {
+async fn continuous_backup_recovers_after_its_archive_is_unwritable_diverges_or_is_emptied() {
     let mut cluster = Cluster::start(1).await;
     let backup = cluster.backups[0].clone();
     let folder = cluster.file(

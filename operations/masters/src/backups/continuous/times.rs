@@ -14,7 +14,7 @@ const MAX_SAMPLES: usize = 1 << 16;
 
 pub struct Times {
     store: Store,
-    /// Ascending revisions, each with a time at which it had been applied.
+    /// Samples of the store's revision in ascending order. Each is a revision and a time by which that revision had been applied.
     samples: Mutex<VecDeque<(i64, Timestamp)>>,
     pub clock: Box<dyn Fn() -> Timestamp + Send + Sync>,
 }
@@ -28,7 +28,7 @@ impl Times {
         }
     }
 
-    /// Returns the current time, rounded up to the milliseconds that the archive stores.
+    /// Returns the current time, rounded up to whole milliseconds, the precision that the backup archive stores.
     pub fn now(&self) -> Timestamp {
         Timestamp::from_millisecond((self.clock)().as_millisecond() + 1).unwrap_or(Timestamp::MAX)
     }

@@ -88,7 +88,7 @@ fn blocking_object_written_during_a_kubernetes_downgrade_undoes_the_downgrade() 
 }
 
 #[test]
-fn older_masters_can_read_the_record_only_while_they_would_serve_it_correctly() {
+fn older_masters_fail_to_parse_the_version_record_when_they_would_misinterpret_it() {
     #[derive(Deserialize)]
     struct Older {
         #[serde(rename = "settings")]

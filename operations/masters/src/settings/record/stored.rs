@@ -1,6 +1,8 @@
-//! The stored form of the settings record. Xebec 0.4 ignores settings that it does not know, and would serve a cluster of any Kubernetes
-//! version as the version that it supports. While that would be wrong, the field that 0.4 reads holds an explanatory message instead of the
-//! settings. That makes 0.4 fail to start, with an error that quotes the message.
+//! The stored form of the settings record.
+//!
+//! Xebec 0.4 ignores settings that it does not know, so it would serve every cluster with the one Kubernetes version that it supports. For
+//! as long as that would be wrong for this cluster, the field that 0.4 reads holds an explanatory message instead of the settings. That
+//! makes 0.4 fail to start, with an error that quotes the message.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::Value;
@@ -8,7 +10,8 @@ use serde_json::Value;
 use super::Record;
 
 const SETTINGS: &str = "settings";
-/// The field that holds the settings while [`SETTINGS`] holds the message that keeps Xebec 0.4 from starting.
+/// The JSON field to which the settings are moved while the cluster is incompatible with Xebec 0.4. The usual field, [`SETTINGS`], then
+/// holds a message instead, which makes 0.4 fail to start.
 const MOVED: &str = "movedSettings";
 
 impl Serialize for Record {

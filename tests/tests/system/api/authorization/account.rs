@@ -14,7 +14,7 @@ use tests::{messages_of, over_websocket};
 
 use super::routes::{NAMESPACES, Part};
 
-/// The timeout for a response on two busy cores.
+/// How long a test waits for a response. It is long enough for a busy machine with two cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A response with any status code.
@@ -38,11 +38,11 @@ impl Reply {
         self.code == 403 && self.text.contains(&words)
     }
 
-    /// Returns the response's body.
+    /// Returns the response's body as JSON.
     ///
     /// # Errors
     ///
-    /// The request did not succeed.
+    /// Fails if the response's status is not 2xx.
     pub fn ok(self) -> Result<Value> {
         ensure!(
             (200..300).contains(&self.code),
@@ -163,7 +163,8 @@ impl Api {
         response.with_context(what)?.with_context(what)
     }
 
-    /// Creates the roles for the permissions on the resource or subresource `part`, for the whole cluster and for the first namespace.
+    /// Creates a ClusterRole for each of `verbs` on the resource or subresource `part`. Each role is bound to one group for the whole
+    /// cluster, and to another group for the first test namespace.
     pub async fn grant(&self, part: &Part, verbs: &[&str]) -> Result<()> {
         const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
         for verb in verbs {

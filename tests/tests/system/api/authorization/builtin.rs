@@ -1,5 +1,5 @@
-//! The accounts that every cluster has without any grant. What they may do is listed in `builtin.txt`, and everything else that discovery
-//! lists must be denied.
+//! Tests the permissions of the accounts that every cluster has, before anything is granted to them. What they may do is listed in
+//! `builtin.txt`. Everything else that discovery lists must be denied.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
     Ok(())
 }
 
-/// Returns the resources, subresources and verbs that the authorizer allows an account on objects that are unrelated to it.
+/// Returns the pairs of resource (or subresource) and verb that `account` is allowed on objects that have no relation to the account.
 async fn allowed_to(
     api: &Api,
     account: &Account,

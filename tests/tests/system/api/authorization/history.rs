@@ -1,4 +1,4 @@
-//! The routes of history and undo, which discovery does not list: each needs all of its permissions.
+//! Tests that each route of the history and undo API requires all of its permissions. API discovery does not list these routes.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ const ROUTES: &str = "/apis/history.xebec.io/v1/namespaces/tenant";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/tenant";
 const NAMESPACE: &str = "/api/v1/namespaces/tenant";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The test's permissions, each as a user group, an API group, a resource and a verb. The user group has that permission in the namespace.
-/// Reading the history needs the first two, and an undo the first four.
+/// The permissions that the test grants in its namespace. Each row holds the user group that gets the permission, and the permission's API
+/// group, resource and verb. Reading the history needs the first two rows, and an undo needs the first four.
 const PERMISSIONS: [[&str; 4]; 5] = [
     ["history", "history.xebec.io", "changes", "list"],
     ["read", "", "configmaps", "get"],
@@ -76,7 +76,8 @@ async fn change(api: &Api, namespace: &str) -> Result<String> {
 /// Checks that history and undo each need all of their permissions. The test runs in a cluster of its own, because no namespace can be
 /// deleted while the other routes' example objects exist.
 #[tokio::test]
-async fn history_and_undo_need_all_their_permissions() -> Result<()> {
+async fn history_and_undo_requests_are_rejected_if_any_required_permission_is_missing() -> Result<()>
+{
     let cluster = Cluster::control_plane()?;
     let api = &Api::new(cluster.client_without_retries().await?);
     create_namespace(api).await?;

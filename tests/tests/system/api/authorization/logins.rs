@@ -1,5 +1,5 @@
-//! Tests every route without credentials and through the authorization webhook. OIDC, the token file and the token webhook take turns, so
-//! that each is tested with every resource.
+//! Tests every API route without credentials, and with authorization through the webhook. The requests alternate between OIDC, the token
+//! file and the token webhook, so that each authentication method is tested with every resource.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -22,7 +22,7 @@ pub const VERBS: [&str; 8] = [
     "delete",
     "deletecollection",
 ];
-/// The name of the existing example objects, for kinds that allow any name.
+/// The name of the example objects that the test creates in advance, for kinds that allow any name.
 const HELD: &str = "held";
 
 /// A resource or one of its subresources.

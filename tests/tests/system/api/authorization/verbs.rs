@@ -9,10 +9,11 @@ use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Part, Resource, VERBS};
 
-/// A query that makes a watch end at once. It works because the authorizer is asked before the revision is parsed.
+/// A URL query with an invalid `resourceVersion`, which makes a watch request end at once. The request still tests authorization, because
+/// the authorizer runs before the `resourceVersion` is parsed.
 const ENDS: &str = "resourceVersion=none";
 
-/// One form of request, and the verb that it needs.
+/// One HTTP method and path with which a resource can be requested, and the RBAC verb that such a request needs.
 #[derive(Clone, Debug)]
 pub struct Form {
     pub method: &'static str,
@@ -21,8 +22,8 @@ pub struct Form {
     pub part: Part,
 }
 
-/// Returns all requests that can be made for a resource in a namespace. An empty `namespace` means all namespaces, where paths have no
-/// object names.
+/// Returns every form of request that can be made for a resource in a namespace. An empty `namespace` means all namespaces; the requests
+/// for a single object of a namespaced resource are then left out.
 pub fn forms(resource: &Resource, namespace: &str, name: &str) -> Vec<Form> {
     let part = resource.part("");
     let all = resource.collection(namespace);

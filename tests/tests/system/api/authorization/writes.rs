@@ -18,7 +18,8 @@ const MAY_CHANGE: &[(&str, &[&str])] = &[
     ("status", &["/status", "/metadata"]),
 ];
 
-/// The subresources that stream to what runs behind an object, and contain none of the object's fields.
+/// The subresources that only pass a stream to the pod, Service or node that an object represents. They contain none of the object's
+/// fields.
 const STREAMS: [&str; 1] = ["proxy"];
 
 /// Returns the values, by JSON pointer, that a user who may write one part of an object might try to plant in another part.
@@ -88,7 +89,8 @@ pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -
         .await
 }
 
-/// Checks that a write to a subresource changes only its own part. Each value that the subresource shows is changed alone, and read back.
+/// Checks that a write to a subresource changes only that subresource's part of the object. The test changes each value that the
+/// subresource returns, one at a time, and reads the object back.
 pub async fn subresources_change_their_part(
     api: &Api,
     resources: &[Resource],

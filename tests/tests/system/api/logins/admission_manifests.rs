@@ -7,7 +7,8 @@ use tests::{IdentityProvider, contains, eventually};
 
 use super::{WAIT_TIMEOUT, shows, start};
 
-/// Returns a policy and its binding, which reject new ConfigMaps and policy bindings of this name.
+/// Returns the manifest of a ValidatingAdmissionPolicy and its binding, which forbid creating a ConfigMap or a policy binding that is
+/// called `name`.
 fn forbidding(name: &str) -> String {
     let object = |kind: &str, spec| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "names.static.k8s.io"}, "spec": spec});
     let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
@@ -24,7 +25,8 @@ fn forbidding(name: &str) -> String {
 }
 
 #[test]
-fn policy_from_a_file_guards_the_admission_kinds_and_survives_an_invalid_change() -> Result<()> {
+fn static_policy_applies_to_admission_objects_and_stays_when_its_file_becomes_invalid() -> Result<()>
+{
     let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
     let manifest = directory.path().join("names.yaml");
     std::fs::write(&manifest, forbidding("first"))?;

@@ -1,4 +1,4 @@
-//! OIDC by flags and by AuthenticationConfiguration.
+//! Tests OIDC authentication, configured by flags and by an AuthenticationConfiguration.
 
 use anyhow::Result;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The webhooks for tokens, authorization, images and audit, also while they are down.
+//! Tests the webhooks for token authentication, authorization, image policy and audit, including while they are down.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
-//! The owners of conditions: the code that writes each condition and updates it again.
+//! A table of the source files that write status conditions, with the condition types that each one writes and when it updates them.
 
-/// Every file that writes conditions, the types that it writes, and when they change.
+/// Each source file that writes status conditions, with the condition types that it writes and a description of when they are updated.
 pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
         "control-plane/history/src/undo/kinds.rs",

@@ -1,8 +1,8 @@
-//! Tests that a node, a rollout and a tenant of the same priority level keep working while one tenant floods, stalls or sends expensive
-//! objects.
+//! Tests that a node, a rollout and a second tenant of the same priority level keep working while one tenant floods the server, stalls its
+//! requests or sends expensive objects.
 //!
-//! No wait is timed. Stalled requests outnumber the seats, and are seen to hold none. During a flood, the measure is how many of its
-//! requests overtake another client's.
+//! The tests do not measure waiting times. For stalls, they open more stalled requests than there are seats, and check that these hold no
+//! seat. For floods, they count how many of the flooding tenant's requests overtake another client's request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -221,8 +221,9 @@ impl Server {
         Ok((tasks, served))
     }
 
-    /// Returns how much the flood's counter `served` grows during a heartbeat or another tenant's write. For each it takes the minimum over
-    /// several attempts, because a busy machine only increases the number.
+    /// Measures how much a flood of requests delays other clients, as the number of flood requests that are `served` during one node
+    /// heartbeat or one write by another tenant. It takes the minimum of several attempts for each of the two, because a busy machine only
+    /// increases the number, and returns the larger result.
     async fn others_go_on(&self, name: &str, served: &AtomicUsize) -> Result<usize> {
         let labels = json!({"app": name});
         let deployment = json!({"metadata": {"name": name}, "spec": {"replicas": 3, "selector": {"matchLabels": labels}, "template": {

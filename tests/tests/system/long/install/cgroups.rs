@@ -1,4 +1,5 @@
-//! The cgroup drivers under real systemd: slices and their limits, the change from 0.2.0, an operator's containerd.
+//! Tests the cgroup drivers under a real systemd: the slices and their limits, the upgrade from version 0.2.0, and a containerd that the
+//! operator manages.
 
 use anyhow::Result;
 use tests::{FreshMachine, Network, RELEASES, released_at, repository};

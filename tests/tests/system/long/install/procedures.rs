@@ -1,6 +1,6 @@
-//! The manual's procedures for installed masters, from its own text: restore, replace, reset, rejoin, new CAs.
+//! Tests the manual's procedures for installed masters by running the commands in its text: restore, replace, reset, rejoin, and new CAs.
 //!
-//! The machines get the binary and kubectl alone, and run no pods: `recovery/restore.rs` has the nodes.
+//! The machines get only the Xebec binary and kubectl, and run no pods. The tests with nodes are in `recovery/restore.rs`.
 
 use std::collections::BTreeSet;
 use std::process::Command;

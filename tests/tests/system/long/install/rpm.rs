@@ -1,4 +1,4 @@
-//! The README's installation from the rpm, whose files and scripts rpm itself installs.
+//! Tests the README's installation from the rpm package. The real `rpm` program installs the package's files and runs its scripts.
 
 use anyhow::{Result, ensure};
 use tests::{FreshMachine, Network, block, contains};
@@ -22,7 +22,7 @@ rpm --install rpmbuild/RPMS/noarch/machine-*.rpm
 ";
 
 #[test]
-fn rpm_runs_the_readmes_example_and_is_upgraded_and_erased() -> Result<()> {
+fn rpm_package_can_run_the_readme_example_and_be_upgraded_and_uninstalled() -> Result<()> {
     let (packages, network) = (Packages::get()?, Network::new()?);
     let machine = FreshMachine::boot(network.host(11)?, "master-1")?;
     let traces = machine.traces()?;

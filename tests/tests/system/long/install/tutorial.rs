@@ -1,4 +1,4 @@
-//! The tutorial from its own text, on three fresh machines.
+//! Runs the commands of the tutorial, taken from its own text, on three fresh machines.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn leader(status: &str) -> Result<usize> {
 }
 
 #[test]
-fn tutorial_keeps_a_volume_when_the_leader_is_killed() -> Result<()> {
+fn following_the_tutorial_gives_a_cluster_whose_volume_survives_killing_the_leader() -> Result<()> {
     let Some(conda) = from_conda() else {
         tests::skip::because("helm is not installed");
         return Ok(());

@@ -1,4 +1,4 @@
-//! A witness under real systemd and SSH, by the commands of the manual: install, upgrade, remove.
+//! Tests installing, upgrading and removing a witness with the commands of the manual, under real systemd and SSH.
 
 use anyhow::{Result, ensure};
 use tests::{

@@ -1,4 +1,4 @@
-//! `kubectl top` and horizontal autoscaling with real pods on a real node, and nothing installed for it. Needs root.
+//! Tests `kubectl top` and horizontal autoscaling with real pods on a real node, without installing anything extra for them. Needs root.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -19,8 +19,8 @@ fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     Ok(failed)
 }
 
-/// Checks that every line of `check perf` says PASS. The slowest request and the deviation also depend on the machine's disk, so if one of
-/// them fails, etcd 3.5 must fail on the same machine right afterwards.
+/// Checks that every line of `etcdctl check perf` says PASS. The results for the slowest request and for the standard deviation also depend
+/// on the machine's disk. A failure of one of these is accepted only if etcd 3.5 also fails on the same machine right afterwards.
 fn passes(ctl: &Etcdctl, etcd: impl FnOnce() -> Result<Vec<String>>) -> Result<()> {
     let failed = failures(ctl)?;
     let is_of_disk = |line: &String| !line.contains("Throughput");

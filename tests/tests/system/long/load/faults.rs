@@ -10,7 +10,7 @@ const LATE: Duration = Duration::from_millis(500);
 /// The index of the master that is harmed. Both masters vote, so every write needs it.
 const VICTIM: usize = 1;
 
-/// Connects from the other master to the victim, and returns the headers of the response.
+/// Requests `/livez` of the master `VICTIM` with curl on the other master, and returns the response with its headers.
 fn call(testbed: &Testbed) -> Result<String> {
     let url = format!(
         "https://{}:6443/livez",
@@ -20,7 +20,8 @@ fn call(testbed: &Testbed) -> Result<String> {
     output(curl.args(["-sSik", "--noproxy", "*", "--max-time", "5", &url]))
 }
 
-/// Creates an object through the master that is harmed, and returns the creation timestamp that this master gave it.
+/// Creates an object through the master that the test injects faults into, and returns the creation timestamp that this master gave the
+/// object.
 fn write(testbed: &mut Testbed) -> Result<jiff::Timestamp> {
     let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
     let create = "create --validate=false -f - -o jsonpath={.metadata.creationTimestamp}";

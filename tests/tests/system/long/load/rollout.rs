@@ -1,5 +1,5 @@
-//! The short form of `chaos rollout`: the leading master is killed in the middle of a rolling update on real nodes.
-//! Needs root. The long form is in docs/development/README.md.
+//! Runs a short version of `chaos rollout`, in which the leading master is killed in the middle of a rolling update on real nodes. Needs
+//! root. The full version is described in docs/development/README.md.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Tests more connections than the store may have open files: the connections wait, and the store keeps working.
+//! Tests the store with more connections than its limit of open files allows. The excess connections wait, and the store keeps working.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -12,8 +12,8 @@ use tests::{Process, binary, eventually_async, free_port};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SOFT: u64 = 256;
 const HARD: u64 = 640;
-/// The number of idle connections. It exceeds the half of the file descriptors that connections may use; the excess waits in the listener's
-/// queue, which is short.
+/// The number of idle connections that the test opens. Connections may use half of the store's file descriptors, and this number is higher.
+/// The excess connections wait in the listener's backlog, which is short.
 const IDLE: u64 = 400;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,5 @@
-//! Three masters go from version 0.4 to data format 3 and back, under writes, and lose power at each step. Needs root.
+//! Tests that three masters can be upgraded from Xebec 0.4 to data format 3 and downgraded again, while clients write and the masters lose
+//! power at each step. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,14 +21,14 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a conversion runs on each master before the power is cut.
 const KILLED_AFTER_MILLIS: [u64; 3] = [20, 80, 300];
 
-/// The test's objects and their journal at one time.
+/// The state of the test's objects and of their change journal at one point in time.
 #[derive(Clone)]
 struct Moment {
     time: Timestamp,
     seen: Value,
 }
 
-/// Applies an object that is large enough to be stored as a reference.
+/// Applies an object that is so large that the store saves its value as a reference instead of inline.
 fn apply(kubectl: &Kubectl, namespace: &str, kind: &str, name: &str, step: usize) -> Result<()> {
     let data = json!({"a": format!("{step:04}").repeat(12_000)});
     let object =
@@ -37,7 +38,8 @@ fn apply(kubectl: &Kubectl, namespace: &str, kind: &str, name: &str, step: usize
     kubectl.run_with(&line, &object.to_string()).map(drop)
 }
 
-/// Writes numbered ConfigMaps through all masters for as long as `running` is shared. Returns the acknowledged numbers.
+/// Writes numbered ConfigMaps through all masters, until the last other clone of `running` is dropped. Returns the numbers of the writes
+/// that were acknowledged.
 fn load(kubectls: &[Kubectl], running: &Arc<()>) -> Vec<usize> {
     let attempts = (0..).take_while(|_| Arc::strong_count(running) > 1);
     let write = |at: &usize| {
@@ -53,7 +55,7 @@ fn load(kubectls: &[Kubectl], running: &Arc<()>) -> Vec<usize> {
     attempts.filter(write).collect()
 }
 
-/// Returns the objects of the namespace `kept`, and its journal with all differences.
+/// Returns the test objects in the namespace `kept`, and that namespace's journal entries with their diffs.
 fn look(kubectl: &Kubectl) -> Result<Value> {
     let fields = |list: String, pointers: &[&str]| {
         let list: Value = serde_json::from_str(&list)?;
@@ -106,7 +108,7 @@ impl Masters {
         })
     }
 
-    /// Changes the objects, and notes the moment once all masters show the same.
+    /// Updates the test objects, waits until all masters return the same state, and then records that state with the current time.
     fn write(&mut self) -> Result<()> {
         let step = self.moments.len();
         let kubectl = self.machines[step % 3].kubectl()?;
@@ -132,7 +134,8 @@ impl Masters {
         Ok(())
     }
 
-    /// Cuts the power of these masters at once, calls `change` for each, and starts them. Returns a moment after the next write.
+    /// Cuts the power of the masters with the indexes in `which` at the same time, calls `change` for each, and starts them again. It then
+    /// makes one more write, and returns the time and state after that write.
     fn restart(
         &mut self,
         which: &[usize],
@@ -163,7 +166,8 @@ impl Masters {
     }
 }
 
-/// Goes back to `old`, which first has to refuse the data. The power is cut during the first conversion, and after the second.
+/// Rolls `master` back to the program `old`. First checks that `old` refuses to open the data in the new format, and then converts the data
+/// twice. The first conversion is killed and followed by a power cut, and the second is followed by a power cut after it has finished.
 fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.program = old.to_owned();
     master.spawn()?;
@@ -212,7 +216,7 @@ fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
 }
 
 #[test]
-fn objects_history_and_backups_are_the_same_in_the_new_format_and_after_a_rollback() -> Result<()> {
+fn objects_history_and_backups_survive_a_storage_format_upgrade_and_its_rollback() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(V0_4, &directory)? else {
         return Ok(());

@@ -85,7 +85,7 @@ fn upstream() -> Option<std::path::PathBuf> {
 }
 
 #[test]
-fn proxy_can_be_replaced_by_kube_proxy_and_then_dns_by_coredns() -> Result<()> {
+fn built_in_proxy_and_dns_can_be_replaced_by_kube_proxy_and_coredns() -> Result<()> {
     let Some(programs) = upstream() else {
         return Ok(());
     };
@@ -133,8 +133,8 @@ fn pod_network_can_be_replaced_by_the_reference_cni_plugins() -> Result<()> {
     cluster.works(true)
 }
 
-/// Checks that NetworkPolicies and then the load balancer can be turned off. Upstream has no replacement program for either, so the test
-/// writes the Service's status as a cloud's controller does.
+/// Checks that NetworkPolicies and then the load balancer can be turned off. Upstream Kubernetes has no program that could replace either
+/// of them, so the test itself writes the Service's status, as a cloud controller would.
 #[test]
 fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()> {
     let mut cluster = Cluster::start(&["--disable-network-policy"])?;

@@ -1,4 +1,4 @@
-//! crun on the `PATH`, drop-in files, and user namespaces.
+//! Tests runtime handlers from a crun on the `PATH` and from containerd drop-in files, and pods with user namespaces.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Pulls from Debian's docker-registry, which wants TLS and a password: as a mirror, by `config.json` and by credential providers.
+//! Tests image pulls from Debian's docker-registry, set up to require TLS and a password. They cover the registry as a mirror, credentials
+//! from `config.json`, and credential providers.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,8 +15,8 @@ const PASSWORD: &str = "open-sesame";
 const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
 const EXAMPLE: &str = "docker.io/library/xebec-example:1";
 const MISSING_SECRET: &str = "FailedToRetrieveImagePullSecret";
-/// The manifest of the service account that the credential provider `exchange` serves, and of the permission for nodes to request that
-/// provider's audience.
+/// The manifest of the service account whose token the test's credential provider `exchange` receives, and of the permission for nodes to
+/// request tokens for that provider's audience.
 const ACCOUNT: &str = "
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -176,7 +177,7 @@ configs:
     ])
 }
 
-/// Pushes the example's image, leaves the node without it, and gives the node its `config.json`.
+/// Pushes the example image to the test registry, removes it from the node, and writes the node's `config.json` for that registry.
 fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<()> {
     let agent = cluster.data_dir().join("agent");
     let record = || {

@@ -38,7 +38,7 @@ pub fn connection(address: Ipv4Addr) -> Request {
     })
 }
 
-/// Returns a request that opens a new connection each time, to a Service with session affinity.
+/// Returns a closure that sends a request to the Service with session affinity at `address`. Each call opens a new connection.
 pub fn session(address: Ipv4Addr) -> Request {
     Box::new(move || ask(&mut connect(address, STICKY_PORT)?))
 }

@@ -92,7 +92,7 @@ fn see(expected: &mut VecDeque<u64>, count: u64) -> Option<u64> {
 }
 
 #[test]
-fn watch_event_may_show_an_unacknowledged_write_but_may_skip_no_acknowledged_one() {
+fn watch_may_deliver_an_unacknowledged_write_but_must_not_skip_an_acknowledged_one() {
     let mut expected = VecDeque::from([2, 3, 4]);
     assert_eq!(
         [1, 2, 4].map(|count| see(&mut expected, count)),

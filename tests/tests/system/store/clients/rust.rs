@@ -1,4 +1,5 @@
-//! The Rust crate `etcd-client` against three members: every service that it has a client for, auth aside.
+//! Tests the Rust crate `etcd-client` against a store of three members. The tests cover every service that the crate has a client for,
+//! except auth.
 
 use std::time::Duration;
 

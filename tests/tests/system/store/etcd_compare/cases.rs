@@ -116,7 +116,7 @@ pub mod op {
     }
 }
 
-/// A transaction without conditions.
+/// Returns a transaction without conditions that runs the operations in `success`.
 pub fn then(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
     pb::TxnRequest {
         success,

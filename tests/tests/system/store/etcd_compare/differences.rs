@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use tests::repository;
 
-/// The suffix of an etcd version in a listed difference that applies to a cluster of three members.
+/// The suffix that follows an etcd version in the list of known differences if the difference applies to a cluster of three members.
 pub const OF_THREE: &str = " of three";
 
-/// The listed differences, as pairs of a case's name and an etcd version. Each must occur exactly once.
+/// The known differences from etcd that the documentation lists, as pairs of a test case's name and an etcd version. Each pair must be
+/// listed only once, and must occur in the tests.
 pub struct Differences {
     listed: BTreeSet<(String, String)>,
 }
@@ -41,8 +42,9 @@ impl Differences {
         self.listed.remove(&(case.to_owned(), version.to_owned()))
     }
 
-    /// Returns a finding for each remaining listed difference, whose case or version does not exist. `of_three` selects the rows for three
-    /// members or for one.
+    /// Returns a failure message for each documented difference from etcd that no test has matched, because its test case or etcd version
+    /// does not exist. `of_three` selects the differences listed for a three-member cluster if true, and those for a single member if
+    /// false.
     pub fn unknown(self, of_three: bool) -> impl Iterator<Item = String> {
         let asked = move |(_, version): &(String, String)| version.ends_with(OF_THREE) == of_three;
         self.listed

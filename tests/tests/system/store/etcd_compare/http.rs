@@ -1,4 +1,5 @@
-//! Plain HTTP/1.1 as curl would speak it: one request per connection, the response in parts as they come.
+//! A minimal HTTP/1.1 client that behaves like curl. It sends one request per connection, and reads the parts of the response as they
+//! arrive.
 
 use std::time::Duration;
 
@@ -95,7 +96,8 @@ impl Reply {
     }
 }
 
-/// Sends a request and records status, type and JSON or text.
+/// Sends an HTTP request, and records the response's status, content type and body in the session. Returns the body as JSON, or as a string
+/// if it is not JSON.
 pub async fn exchange(
     session: &mut Session,
     method: &str,

@@ -1,5 +1,5 @@
-//! The expected responses of `xebec store` where it differs from etcd: one file per case in `responses/`, so that a listed difference does
-//! not let just any response pass.
+//! The expected responses of `xebec store` for the cases in which it is known to differ from etcd. Each case has a file in `responses/`, so
+//! that such a case still fails if the response changes.
 //!
 //! `UPDATE_EXPECT=1` rewrites the files, and the diff then shows what changed.
 
@@ -64,7 +64,7 @@ impl ExpectedResponses {
         )))
     }
 
-    /// Returns a finding for each file whose case is not, or no longer, a listed difference.
+    /// Returns an error message for each file of expected responses whose test case is not listed as a known difference from etcd.
     pub fn unknown(self) -> impl Iterator<Item = String> {
         self.left.into_iter().map(move |name| {
             let file = self.folder.join(name);

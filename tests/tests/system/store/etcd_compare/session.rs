@@ -55,7 +55,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Connects with the member at a port.
+    /// Opens a session with the member that listens on `port`.
     pub async fn at(port: u16) -> Result<Self> {
         Ok(Self {
             channel: connect(port).await?,
@@ -65,7 +65,7 @@ impl Session {
         })
     }
 
-    /// Connects to the member at `port` for a case that begins now.
+    /// Connects to the member at `port` to run the test case `case`, and records the store's current revision as the case's base revision.
     pub async fn open(port: u16, case: &str) -> Result<Self> {
         let mut session = Self::at(port).await?;
         let request = pb::RangeRequest {

@@ -1,5 +1,5 @@
-//! `--max-concurrent-streams`: a call beyond it waits for one to end, with `xebec store` as with etcd 3.4 (3.5.1 has no such
-//! flag).
+//! Tests `--max-concurrent-streams`: a call that exceeds the limit waits until another stream ends. `xebec store` is compared with etcd
+//! 3.4, because 3.5.1 has no such flag.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Program, StoreProcess};
@@ -10,7 +10,8 @@ use super::cases::{get, watch_of};
 use super::session::Session;
 use super::watching::WatchStream;
 
-/// The number of calls that are made on another connection meanwhile. A call that need not wait would have been answered during that time.
+/// The number of calls that the test makes on a second connection while a call on the first one should be waiting for a free stream. If
+/// that call were not waiting, it would be answered within this time.
 const CALLS_MEANWHILE: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

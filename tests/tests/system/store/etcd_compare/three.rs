@@ -21,7 +21,7 @@ const FATAL: &[&str] = &[
     "range::unknown_sort",
     "txn::bad_operations",
 ];
-/// The maximum number of runs of a case that an election interrupts.
+/// The maximum number of times that a test case is run if leader elections keep interrupting it.
 const TRIES: usize = 3;
 
 /// A comparison case that may stop, start and remove members.
@@ -77,7 +77,8 @@ pub async fn healthy(session: &Session) -> Result<()> {
     .await
 }
 
-/// Runs one case against a follower of each cluster, and repeats it if an election interrupts it.
+/// Runs one test case against the follower with the index `at` in each cluster, and returns each cluster's trace. It repeats the case if an
+/// election interrupts it.
 async fn at_followers(
     case: &Case,
     clusters: &[StoreCluster],
@@ -177,7 +178,8 @@ async fn followers_respond_like_the_followers_of_etcd() -> Result<()> {
     Ok(())
 }
 
-/// Returns the findings to report for the membership changes that have run on both etcd and `xebec store`.
+/// Compares the traces of the membership test cases on `xebec store` (`ours`) and on etcd (`theirs`), and returns the problems found, as
+/// messages.
 fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("members")?;
@@ -196,10 +198,11 @@ fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<S
     Ok(findings)
 }
 
-/// Checks that membership changes get the same responses as in etcd. On a busy machine etcd sometimes drops a change, or holds an election
-/// in the middle of one. So etcd gets several runs, and the store only one: its responses must agree with one whole run of etcd.
+/// Checks that membership changes get the same responses from Xebec's store as from etcd. On a busy machine etcd sometimes drops a change,
+/// or holds an election in the middle of one. So etcd is run several times and Xebec's store only once, and its responses must match one
+/// whole run of etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn membership_changes_respond_as_in_etcd() -> Result<()> {
+async fn member_changes_get_the_same_responses_as_from_etcd() -> Result<()> {
     let ours = tokio::spawn(changes(Program::Xebec));
     let mut first = Some(tokio::spawn(changes(Program::Etcd35)).await?);
     let ours = ours.await??;

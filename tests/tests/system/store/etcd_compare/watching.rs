@@ -1,4 +1,5 @@
-//! A case's watch stream, whose responses are recorded. Batches are joined, because how events are split into them depends on timing.
+//! The watch stream of a comparison test case, whose responses are recorded. Batches of events are merged, because the way in which events
+//! are split into batches depends on timing.
 
 use std::time::Duration;
 

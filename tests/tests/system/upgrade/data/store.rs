@@ -1,4 +1,5 @@
-//! The data directory and the snapshots of `xebec store` in each release that changed them.
+//! Tests that the data directories and snapshots that earlier releases of `xebec store` wrote can still be opened. It covers each release
+//! that changed their format.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,7 @@ use tests::{Etcdctl, Process, binary, convert_data, eventually, free_port, relea
 use super::{WAIT_TIMEOUT, file, unpacked};
 
 #[test]
-fn store_data_and_snapshots_of_0_1_open_completely() -> Result<()> {
+fn store_data_and_snapshots_written_by_version_0_1_open_with_all_their_keys() -> Result<()> {
     let directory = data_of("3386ab4")?;
     has_all_keys(&directory.path().join("store"), "3386ab4", "")?;
     for name in ["store.snapshot", "store-etcdctl.snapshot"] {

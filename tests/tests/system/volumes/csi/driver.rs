@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Process, contains, eventually, run};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that the CSI tests wait for. It is long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 pub const NAME: &str = "disks.example";
 /// The journal entry for a plugin that was killed because it hung.

@@ -16,7 +16,7 @@ const WORDS: [&str; 6] = [
     "hang-late",
 ];
 
-/// The calls in the life of a volume that is used, used again, and deleted.
+/// The CSI calls in the life of a volume that is used, used again, and deleted.
 const CALLS: [&str; 8] = [
     "CreateVolume",
     "ControllerPublishVolume",
@@ -28,7 +28,8 @@ const CALLS: [&str; 8] = [
     "DeleteVolume",
 ];
 
-/// The CSI calls that expand a volume. The agent waits a long time before it retries, so not every kind of fault is tried on them.
+/// The CSI calls that expand a volume. The tests inject only some kinds of faults into them, because the agent waits a long time before it
+/// retries these calls.
 const EXPANSION_CALLS: [&str; 2] = ["ControllerExpandVolume", "NodeExpandVolume"];
 const EXPANSION_FAULTS: [&str; 2] = ["fail-late", "crash"];
 

@@ -76,7 +76,7 @@ fn csi_volume_works_through_its_lifecycle_from_claim_to_deletion() -> Result<()>
     })
 }
 
-/// Checks the pod information that the driver receives, as its CSIDriver requests.
+/// Checks that the driver receives the pod information that its CSIDriver object asks for.
 fn told(kubectl: &Kubectl) -> Result<()> {
     let told = say(kubectl, "inline", "cd /told && grep . *")?;
     for part in [

@@ -1,4 +1,4 @@
-//! Tests one volume on two nodes, only one of which may have it at a time.
+//! Tests a CSI volume that moves between two nodes, and that only one of them may use at a time.
 
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};

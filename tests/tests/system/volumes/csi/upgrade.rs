@@ -1,5 +1,5 @@
-//! Pods with volumes of every type run on through an upgrade from the last release and a rollback, and each version cleans up what
-//! the other has mounted. Neither that nor `xebec halt` unmounts a disk of the host.
+//! Tests that pods with volumes of every type keep running through an upgrade from the last release and through a rollback, and that each
+//! version cleans up what the other has mounted. Neither that cleanup nor `xebec halt` may unmount a disk of the host.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes
 use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, run_pods, say};
 
-/// A node with the CSI driver, and a folder of its host with a subfolder for each pod.
+/// A test node that runs the CSI driver, together with a directory on its host that has one subdirectory per pod.
 struct Node {
     driver: Driver,
     kubectl: Kubectl,

@@ -13,10 +13,10 @@ use crate::endpoints::Context;
 use crate::registry::Resource;
 use crate::storage::store::Revision;
 
-/// The minimum number of no-op applies that the cache remembers. They need at most 3 MB.
+/// The capacity of the cache of no-op applies: it can remember at least this many, in at most 3 MB.
 const APPLIES_LIMIT: usize = 14_000;
 
-/// A hash of all that a merge depends on, apart from the stored object.
+/// A hash of everything that the merge of a server-side apply depends on, apart from the stored object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct RequestHash([u8; 32]);
 

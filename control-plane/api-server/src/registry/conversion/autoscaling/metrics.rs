@@ -1,6 +1,6 @@
-//! Metrics of autoscalers in the form that `autoscaling/v1` has for them in annotations.
+//! Converts an autoscaler's metrics between `autoscaling/v2` and the form in which `autoscaling/v1` keeps them in annotations.
 //!
-//! Both versions hold the same values, at other paths and under other names. A table says which.
+//! Both versions hold the same values, but at different paths and under different names. A table maps one to the other.
 
 use api_machinery::{ObjectExt, ObjectMutExt, Quantity, as_internal};
 use serde_json::{Map, Value, json};
@@ -27,7 +27,8 @@ pub(super) enum Section {
 const NAME: &[&str] = &["metric", "name"];
 const SELECTOR: &[&str] = &["metric", "selector"];
 
-/// The field name of each metric source, with its rows for the spec and for the status.
+/// The conversion table for the autoscaler's metric sources. Each entry holds the source's field name, the field mappings for its spec, and
+/// the field mappings for its status.
 const SOURCES: [(&str, &[Row], &[Row]); 5] = [
     (
         "object",
@@ -77,7 +78,8 @@ const SOURCES: [(&str, &[Row], &[Row]); 5] = [
         ],
     ),
 ];
-/// The rows of a resource metric in a spec. Only container resource metrics have a container.
+/// The mapping between `autoscaling/v1` and `v2` for the fields of a resource metric in a spec. Only container resource metrics have the
+/// field `container`.
 const OF_RESOURCE: &[Row] = &[
     ("name", &["name"], Empty),
     (
@@ -99,7 +101,8 @@ const RESOURCE_NOW: &[Row] = &[
     ("container", &["container"], Left),
 ];
 
-/// Returns the field name and the rows of a metric's source.
+/// Returns the name of the field that holds a metric's source, and the rows of the conversion table for that type of source. `of` says
+/// whether the metric is from the spec or the status.
 fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])> {
     let source = SOURCES
         .into_iter()

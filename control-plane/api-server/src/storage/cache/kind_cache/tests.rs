@@ -39,7 +39,7 @@ fn keys<'a>(objects: impl IntoIterator<Item = &'a Arc<CachedObject>>) -> BTreeSe
     objects.into_iter().map(|o| o.key.to_string()).collect()
 }
 
-/// Returns the keys that a watch sends: first the existing ones, then the changed ones.
+/// Returns the keys that a watch has ready to send, as two sets: the keys of its initial objects, and the keys of its change events.
 fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
     // Ready or not: what is there is taken.
     let _ = watch.poll_more(&mut Context::from_waker(Waker::noop()));
@@ -100,7 +100,7 @@ fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
 }
 
 #[test]
-fn a_reader_gets_the_changed_objects_or_else_a_full_list() {
+fn reader_gets_the_objects_changed_since_a_revision_or_falls_back_to_a_full_list() {
     let cache = KindCache::new(
         "/registry/secrets/".into(),
         Layout::Whole,
@@ -176,7 +176,7 @@ fn woken(scope: Scope, states: &[Value]) -> String {
 }
 
 #[test]
-fn selectors_are_applied_before_a_watcher_is_woken_unless_the_change_is_large() {
+fn watcher_is_not_woken_for_changes_outside_its_selectors_unless_the_object_is_large() {
     let secret = |app: &str, secret_type: &str, bytes: usize| {
         let metadata = json!({"labels": {"app": app}, "annotations": {"a": "x".repeat(bytes)}});
         json!({"metadata": metadata, "type": secret_type})
@@ -231,7 +231,9 @@ fn secret_states() -> impl Strategy<Value = Vec<Value>> {
     prop::collection::vec(state, 1..8)
 }
 
-/// Returns the events of a watcher that gets every change, and itself decides which states it shows and which updates it reports.
+/// Returns the event types that a watcher would report for the successive `states` of an object if it received every change and filtered
+/// afterwards. `shows` says whether a state is visible to the watcher, and `reports` whether an update between two visible states is
+/// reported.
 fn filtered_afterwards(
     states: &[Value],
     shows: impl Fn(&Value) -> bool,
@@ -251,7 +253,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn filtering_before_a_watcher_is_woken_loses_no_event(states in secret_states()) {
+    fn filtering_events_before_waking_a_watcher_gives_the_same_events_as_filtering_after(states in secret_states()) {
         let kinds = KindTable::builtin();
         let kind = kinds.kind("", "Secret").expect("a known kind");
         let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");

@@ -19,7 +19,7 @@ use crate::storage::store::{Op, Store, Txn};
 /// One key prefix for each cache layout.
 const PREFIXES: [&str; 3] = ["/registry/secrets/", "/registry/pods/", "/registry/events/"];
 
-/// Makes the same change in all three kinds.
+/// Makes the same random put or delete under each of the three key `PREFIXES`, in one transaction. Returns the transaction's revision.
 async fn write(store: &MemoryStore, random: &mut StdRng) -> Revision {
     let [namespace, name, node, action] = [2, 8, 3, 4].map(|end| random.random_range(0..end));
     let value = json!({"metadata": {"name": format!("{namespace}{name}")}, "spec": {"nodeName": "n".repeat(node)}});

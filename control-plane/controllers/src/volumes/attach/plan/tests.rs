@@ -220,7 +220,7 @@ fn non_csi_volumes_stay_in_the_node_status() {
 }
 
 #[test]
-fn a_volume_is_not_taken_from_a_pod_whose_claim_was_deleted_by_force() {
+fn volume_is_not_detached_while_its_pod_exists_even_if_the_claim_was_force_deleted() {
     let mut memory = ReconcilerState::default();
     let running = view(node("True", true, true), true, Some(attached()));
     assert_eq!(recorded(&running, &mut memory), "report");

@@ -1,4 +1,4 @@
-//! The kinds of expensive request: one row each, with what it sends and which response is correct.
+//! A table of the kinds of expensive request. Each row defines what is sent and which response is correct.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -310,7 +310,8 @@ async fn idle(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Sends an oversized request as a simple client does: the whole body is sent before anything is read.
+/// Sends an oversized request, and asserts that the response is 413. Like a simple client, it sends the whole body before it reads
+/// anything. With `announced`, the request has a `Content-Length`; otherwise it is chunked.
 async fn too_large(client: &Client, announced: bool) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let (piece, pieces) = ("x".repeat(PIECE), 20);

@@ -12,14 +12,15 @@ use tests::eventually;
 
 use crate::raw_client::{Client, read};
 
-/// The maximum latency that another client may see.
+/// The maximum latency that other clients may see while one client sends excessive requests.
 const MAX_LATENCY: Duration = Duration::from_millis(100);
-/// The allowed latency as a multiple of the latency without load. A machine that is busy with other things answers later, whatever the
-/// server does.
+/// The allowed latency, as a multiple of the latency that was measured without load. The limit is relative because a machine that is busy
+/// with other work responds later, whatever the server does.
 const TIMES_UNLOADED: u32 = 10;
-/// The pause between the other client's small requests.
+/// The pause between the small requests of the second client, which measures latency while the server is under load.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The minimum time for which the other client sends requests, so that a brief disturbance of the machine is not blamed on the server.
+/// The minimum time for which a second client sends small requests to measure the latency under load. It is long enough that a brief
+/// disturbance of the machine is not blamed on the server.
 const WATCHED: Duration = Duration::from_secs(3);
 /// The amount of memory that a server is assumed to have, in kilobytes.
 const MEMORY_KILOBYTES: u64 = 1 << 20;
@@ -46,7 +47,8 @@ impl Neighbour {
         Self { stop, thread }
     }
 
-    /// Stops the client, and returns the 90th percentile of the wait for a request that arrives at a random moment.
+    /// Stops the client, and returns the 90th percentile of the time that a request would have waited if it had been sent at a random
+    /// moment.
     pub fn waited(self) -> Result<Duration> {
         self.stop.store(true, Ordering::Relaxed);
         let waits = self.thread.join();
@@ -65,7 +67,8 @@ fn and_who_came_later(wait: Duration) -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(wait), |wait| wait.checked_sub(PAUSE))
 }
 
-/// Writes a small object and reads it, again and again.
+/// Writes and reads a small ConfigMap repeatedly until `stop` is set, but at least for the time `WATCHED`. Returns the latency of each
+/// request.
 async fn ask(client: &Client, stop: &AtomicBool) -> Result<Vec<Duration>> {
     let mut sender = client.http1().await?;
     let mut waits = Vec::new();
@@ -117,7 +120,7 @@ impl Memory {
         Ok(peak.saturating_sub(self.before) >> 10)
     }
 
-    /// Waits until the server has released most of the added memory.
+    /// Waits until the server has released most of the memory that it gained since the measurement began.
     pub fn is_given_back(&self) -> Result<()> {
         eventually("memory is given back", MEMORY_RELEASE_TIMEOUT, || {
             let kept = kilobytes(self.pid, "VmRSS")?.saturating_sub(self.before);

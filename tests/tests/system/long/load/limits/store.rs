@@ -1,4 +1,5 @@
-//! Tests the limits of the store: how much one request of etcd's API may cost, and that no log entry crashes the store at every start.
+//! Tests the limits of the store: that one etcd API request can use only a bounded amount of resources, and that no request leaves a log
+//! entry that crashes the store at every start.
 
 use anyhow::{Context, Result, ensure};
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
@@ -6,7 +7,7 @@ use tests::{Program, StoreProcess};
 
 use super::measure::Memory;
 
-/// The number of values that one transaction reads 110 times. Together they hold 42 MB.
+/// The number of stored values, which hold 42 MB in total. The test's transaction reads all of them 110 times.
 const VALUES: usize = 42;
 const READS: usize = 110;
 /// The memory in megabytes that the store may use for the transaction's response.

@@ -1,4 +1,4 @@
-//! The Auth service, which etcd answers although authentication is not enabled.
+//! Cases for etcd's Auth service, whose calls etcd answers even while authentication is disabled.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

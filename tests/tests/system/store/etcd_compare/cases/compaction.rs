@@ -1,4 +1,4 @@
-//! Cases for compaction and what remains after it. Each case compacts only its own writes and everything before them.
+//! Test cases that compare compaction, and what remains after it, with etcd. Each case compacts only up to a revision of its own writes.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

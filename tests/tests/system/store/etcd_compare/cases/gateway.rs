@@ -1,4 +1,4 @@
-//! HTTP on the client port: the JSON gateway, health and version.
+//! Test cases that compare the plain HTTP endpoints on the client port with etcd's: the JSON gateway, health and version.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -302,7 +302,8 @@ async fn keep_alive(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// Records the results of a watch, one JSON text per line, and makes a write after each.
+/// Starts the watch `body` through the HTTP gateway, and records `count` of its responses, each a line of JSON. After each response, it
+/// sends the next put request from `writes`.
 async fn lines(s: &mut Session, body: Value, count: usize, writes: &[Value]) -> Result<()> {
     let writes: Vec<_> = writes
         .iter()
@@ -311,7 +312,8 @@ async fn lines(s: &mut Session, body: Value, count: usize, writes: &[Value]) -> 
     stream(s, "/v3/watch", &body.to_string(), count, &writes).await
 }
 
-/// Records the results of a stream, and makes another request after each.
+/// Sends a streaming request to the HTTP gateway, and records its first `count` messages. After each message it posts the next request of
+/// `writes`, if one is left.
 pub async fn stream(
     s: &mut Session,
     path: &str,

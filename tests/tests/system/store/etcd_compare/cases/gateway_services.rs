@@ -161,7 +161,7 @@ async fn malformed_streams(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Malformed data after a valid request ends the stream of requests, but not the stream of responses.
+/// Checks that malformed data after a valid request ends the stream of requests, but not the stream of responses.
 async fn malformed_later(s: &mut Session) -> Result<()> {
     let put = json!({"key": "Z21sLw==", "value": "MQ=="});
     let body = r#"{"create_request": {"key": "Z21sLw=="}} {"#;

@@ -1,4 +1,4 @@
-//! The calls that a kube-apiserver makes, in the forms in which it makes them.
+//! Comparison cases for the etcd calls that kube-apiserver makes, with requests of the same form.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -25,7 +25,8 @@ async fn request_too_large(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Sends a request at the size limit. etcd counts the message that it logs, including a request id that takes seven to ten bytes.
+/// Sends requests whose size is close to the request size limit. etcd applies the limit to the message that it writes to its Raft log,
+/// which includes a request id of seven to ten bytes.
 async fn request_at_the_limit(s: &mut Session) -> Result<()> {
     const LIMIT: usize = 1_572_864;
     s.put(large("rl", LIMIT - 26)).await?;

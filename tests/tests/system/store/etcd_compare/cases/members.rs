@@ -1,4 +1,5 @@
-//! Membership changes in a cluster of three, each building on the previous one. Requests go to the second member, while the first leads.
+//! Test cases for membership changes in a three-member cluster. Each case builds on the state that the previous one left. Requests go to
+//! the second member, while the first is the leader.
 
 use std::time::Duration;
 
@@ -87,8 +88,8 @@ async fn leaders(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     move_leader(s, "itself, asked at who led before", first).await
 }
 
-/// Waits until the last membership change has finished, because etcd does not answer a change that overlaps an earlier one. A member that
-/// was removed accepts no more writes.
+/// Waits until the last membership change has finished, because etcd does not answer a change that overlaps an earlier one. Errors are
+/// ignored, because a member that was removed accepts no more writes.
 async fn settle(s: &Session) -> Result<()> {
     let _ = s.settle().await;
     Ok(())
@@ -204,7 +205,8 @@ async fn hashes_are_equal(s: &mut Session, cluster: &mut StoreCluster) -> Result
     Ok(())
 }
 
-/// Starts a further member that was added.
+/// Starts the member with the index `at`, which was added to the running cluster. `with` has the indexes of the other members, for
+/// `--initial-cluster`.
 fn start(cluster: &mut StoreCluster, at: usize, with: &[usize]) -> Result<()> {
     let named = with.iter().chain([&at]).map(|at| {
         let member = &cluster.members[*at];

@@ -1,4 +1,5 @@
-//! Transactions: nesting, order, duplicate keys, checks before anything is changed.
+//! Transaction test cases for the comparison with etcd: nested transactions, the order of operations, duplicate keys, and the checks that
+//! run before a transaction changes anything.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -42,7 +42,7 @@ async fn for_all_watchers(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A progress request gets no response while one watcher of the stream starts at a future revision.
+/// Checks that a progress request gets no response while a watcher of the stream has a start revision that is still in the future.
 async fn none_in_the_future(s: &mut Session) -> Result<()> {
     let start_revision = s.base() + 2;
     let request = pb::WatchCreateRequest {
