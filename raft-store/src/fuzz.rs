@@ -58,7 +58,7 @@ pub fn targets() -> Vec<&'static Target> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn foreign_bytes_are_refused_not_feared() {
+    fn decoders_never_panic_hang_or_overallocate_on_arbitrary_bytes() {
         super::check(&super::targets());
     }
 }

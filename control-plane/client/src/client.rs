@@ -390,7 +390,7 @@ mod tests {
     use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 
     #[test]
-    fn paths_are_those_of_the_rest_api() {
+    fn request_paths_follow_the_url_layout_of_the_kubernetes_api() {
         assert_eq!(
             path::<Pod>(Some("a"), "b", "status"),
             "/api/v1/namespaces/a/pods/b/status"

@@ -264,7 +264,7 @@ mod tests {
     use super::ApiResource;
 
     #[test]
-    fn paths_are_those_of_the_rest_api() {
+    fn resource_paths_follow_the_kubernetes_rest_api_conventions() {
         let resource = |group: &str, namespaced| ApiResource {
             group: group.into(),
             version: "v1".into(),

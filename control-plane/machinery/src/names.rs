@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_upstreams() {
+    fn invalid_names_get_the_same_error_messages_as_upstream() {
         check(dns_label_errors("a.b"), &["must not contain dots"]);
         check(underscored_subdomain_errors("_http._tcp.a_b"), &[]);
         for wrong in ["a_", "__a", "a..b", "A", ""] {

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn invalid_csr_specs_get_the_same_error_messages_as_upstream() {
         for (changes, expected) in [
             (json!({}), ""),
             (

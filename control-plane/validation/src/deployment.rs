@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn deployment_gets_the_same_defaults_as_upstream() {
         let object = stored(&Deployment, deployment(Value::Null));
         let spec = &object["spec"];
         assert_eq!(

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn endpoint_slice_validation_errors_match_upstream() {
         for (kind, endpoint, expected) in [
             ("IPv4", json!({"addresses": ["10.0.0.1"]}), ""),
             ("FQDN", json!({"addresses": ["a.example."]}), ""),

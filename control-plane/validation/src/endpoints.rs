@@ -132,7 +132,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn errors_are_upstreams() {
+    fn endpoints_validation_errors_match_upstream() {
         let subset = |address: Value, port: Value| json!({"metadata": {"name": "e"}, "subsets": [{"addresses": [address], "ports": [port]}]});
         let address = json!({"ip": "10.0.0.1"});
         let port = json!({"port": 80});

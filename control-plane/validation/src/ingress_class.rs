@@ -93,7 +93,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn errors_are_upstreams() {
+    fn ingress_class_validation_errors_match_upstream() {
         let parameters = |more: Value| {
             let mut all = json!({"kind": "K", "name": "n"});
             all.as_object_mut()

@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_names_a_kind() {
+    fn every_entry_of_the_validation_table_names_a_known_kind() {
         let kinds = KindTable::all();
         for (group, kind, _) in TABLE {
             assert!(kinds.kind(group, kind).is_some(), "{group} {kind}");

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn limit_range_validation_errors_match_upstream() {
         for (limit, expected) in [
             (
                 json!({"type": "Pod", "max": {"cpu": "2"}, "min": {"cpu": "1"}}),

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn invalid_network_policies_are_rejected_with_the_same_messages_as_upstream() {
         let block = |cidr: &str, except: &str| json!({"from": [{"ipBlock": {"cidr": cidr, "except": [except]}}]});
         for (rule, expected) in [
             (json!({"ports": [{"port": 80, "endPort": 90}]}), ""),

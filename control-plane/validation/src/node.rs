@@ -249,7 +249,7 @@ mod tests {
     use crate::check::{created, stored, updated};
 
     #[test]
-    fn errors_are_upstreams() {
+    fn node_validation_errors_match_upstream() {
         let taint = json!({"key": "a", "effect": "NoSchedule"});
         for (object, expected) in [
             (

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn pod_validation_errors_match_upstream() {
         for (spec, expected) in [
             (json!({}), vec!["spec.containers: Required value"]),
             (

@@ -204,7 +204,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn errors_are_upstreams() {
+    fn priority_level_validation_errors_match_upstream() {
         let queue = |queuing: Value| json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": queuing}}});
         for (name, spec, expected) in [
             ("a", queue(json!({})), ""),

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn resource_quota_validation_errors_match_upstream() {
         let select = |term: Value| json!({"scopeSelector": {"matchExpressions": [term]}});
         for (spec, expected) in [
             (

@@ -82,7 +82,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn errors_are_upstreams() {
+    fn role_validation_errors_match_upstream() {
         let url = json!({"verbs": ["get"], "nonResourceURLs": ["/a"]});
         for (namespaced, object, expected) in [
             (false, json!({"rules": [url]}), ""),

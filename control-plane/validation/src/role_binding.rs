@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_are_named_by_their_kind() {
+    fn role_binding_subjects_are_validated_according_to_their_kind() {
         for (subject, expected) in [
             (json!({"kind": "ServiceAccount", "name": "a"}), ""),
             (json!({"kind": "User"}), "name: Required value"),

@@ -76,7 +76,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn errors_are_upstreams() {
+    fn runtime_class_validation_errors_match_upstream() {
         let toleration = json!({"key": "a", "operator": "Exists"});
         for (object, expected) in [
             (

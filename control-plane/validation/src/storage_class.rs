@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_checked() {
+    fn invalid_reclaim_policy_provisioner_or_topologies_of_a_storage_class_are_rejected() {
         const TERM: &str = "allowedTopologies[1].matchLabelExpressions";
         for (field, value, expected) in [
             ("reclaimPolicy", json!(""), vec![]),

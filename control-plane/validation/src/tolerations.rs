@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_upstreams() {
+    fn toleration_validation_reports_errors_at_the_same_fields_as_upstream() {
         for (toleration, expected) in [
             (json!({"operator": "Exists"}), ""),
             (

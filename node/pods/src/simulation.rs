@@ -88,7 +88,7 @@ fn previously_failing_seeds_pass() {
 }
 
 #[test]
-fn a_seed_replays() {
+fn the_same_seed_produces_the_same_simulation_trace() {
     for seed in 0..20 {
         assert!(run(seed) == run(seed), "seed {seed} has two traces");
     }

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries() {
+    fn cri_log_line_is_parsed_into_its_stream_partial_flag_and_text() {
         let entry = parse(b"2024-01-01T00:00:00.000000000Z stderr P a b").expect("an entry");
         assert_eq!(
             (entry.stream, entry.partial, entry.text),

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn foreign_bytes_are_refused_not_feared() {
+    fn etcd_api_decoders_accept_valid_samples_and_survive_mutated_ones() {
         raft_store::fuzz::check(&targets());
     }
 

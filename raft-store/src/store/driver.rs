@@ -118,7 +118,7 @@ impl Driver {
                     }
                 },
                 () = gathered(&gathering), if gathers => if let Some(gathering) = &mut gathering {
-                    gathering.is_over(self.proposals.waiting());
+                    gathering.record_end(self.proposals.waiting());
                 },
                 () = self.proposals.arrived.notified(), if submitted.len() < limits::MAX_ENTRIES_IN_FLIGHT => {}
                 changed = self.leadership.changed() => if changed.is_err() { return },

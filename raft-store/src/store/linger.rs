@@ -90,7 +90,7 @@ impl Linger {
 
     /// Records that the wait for further commands to batch has ended, with `waiting` commands queued. If fewer than half of the expected
     /// commands have arrived, the next batches are sent without waiting.
-    fn is_over(&mut self, waiting: usize) {
+    fn record_end(&mut self, waiting: usize) {
         let Some(hope) = self.hope.take() else {
             return;
         };
@@ -150,8 +150,8 @@ impl LingerTimer {
 
     /// Records that the wait for further commands to batch has ended, with `waiting` commands queued. If fewer than half of the expected
     /// commands have arrived, the next batches are sent without waiting.
-    pub fn is_over(&mut self, waiting: usize) {
-        self.gather.is_over(waiting);
+    pub fn record_end(&mut self, waiting: usize) {
+        self.gather.record_end(waiting);
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
                 gather.answered(10, 0, now);
                 if gather.decide(1, now) == Decision::BeginToWait {
                     tried += 1;
-                    gather.is_over(1 + came);
+                    gather.record_end(1 + came);
                 }
             }
             tried

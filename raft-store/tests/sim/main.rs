@@ -233,7 +233,7 @@ fn replay(seed: u64, scenario: &str) -> String {
 }
 
 #[test]
-fn a_seed_replays() {
+fn simulation_with_the_same_seed_gives_the_same_output() {
     if variable("SIM_SEED").is_some() {
         return;
     }

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians() {
+    fn median_is_the_middle_value_or_the_mean_of_the_two_middle_values() {
         let check = |values: &[f64], expect: f64| {
             assert_eq!(median(values.iter().copied()), expect);
         };

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes() {
+    fn node_table_rows_show_status_roles_addresses_and_versions() {
         check(
             &NODE,
             json!({"metadata": {"labels": {"node-role.kubernetes.io/worker": "", "node-role.kubernetes.io/control-plane": ""}},

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn initializing() {
+    fn pod_row_shows_the_progress_or_failure_of_init_containers_in_its_status() {
         let pod = |state: Value| {
             json!({
                 "metadata": {},

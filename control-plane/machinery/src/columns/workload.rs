@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs() {
+    fn job_columns_show_the_status_the_completions_and_the_duration() {
         let job =
             |spec: Value, status: Value| json!({"metadata": {}, "spec": spec, "status": status});
         check(

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn speaks_as_go_does() {
+    fn time_parse_errors_have_the_same_messages_as_gos_time_parser() {
         for (text, expect) in [
             (
                 "foo",

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_upstreams() {
+    fn label_selector_parse_errors_match_upstream() {
         for (selector, expected) in [
             ("x=a||y=b", None),
             (

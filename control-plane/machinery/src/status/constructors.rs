@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_upstreams() {
+    fn status_constructors_produce_the_same_codes_and_messages_as_upstream() {
         check(
             &Status::already_exists("", "pods", "web"),
             409,

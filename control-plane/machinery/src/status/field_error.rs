@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_upstreams() {
+    fn field_error_messages_match_upstream() {
         let path = FieldPath::root("spec.type");
         for (error, expected) in [
             (FieldError::required(&path, ""), "spec.type: Required value"),

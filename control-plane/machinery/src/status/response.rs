@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_upstreams() {
+    fn access_denied_messages_match_upstream() {
         let mut request = DeniedRequest {
             user: "jane",
             verb: "get",

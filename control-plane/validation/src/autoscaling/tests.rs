@@ -72,7 +72,7 @@ const CHANGES: &[(&str, &str, &[&str])] = &[
 ];
 
 #[test]
-fn one_change_gives_upstreams_words() {
+fn each_invalid_autoscaler_field_is_rejected_with_the_same_message_as_upstream() {
     assert_eq!(created(&HorizontalPodAutoscaler, good()), [""; 0]);
     for (pointer, value, expect) in CHANGES {
         let value = serde_json::from_str(value).ok();

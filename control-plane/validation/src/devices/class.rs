@@ -57,7 +57,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn classes_are_checked() {
+    fn invalid_device_class_specs_are_rejected() {
         let class = |spec: Value| json!({"spec": spec});
         for (spec, expected) in [
             (json!({}), vec![]),

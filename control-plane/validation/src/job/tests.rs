@@ -98,7 +98,7 @@ const INVALID_CASES: &[(&str, &str, &[&str])] = &[
 ];
 
 #[test]
-fn one_change_gives_upstreams_words() {
+fn each_invalid_job_field_is_rejected_with_the_same_message_as_upstream() {
     assert_eq!(created(&Job, indexed()), [""; 0]);
     for (pointer, value, expect) in INVALID_CASES {
         let job = with(indexed(), pointer, value);

@@ -8,7 +8,7 @@ fn service(spec: Value) -> Value {
 }
 
 #[test]
-fn defaults_are_upstreams() {
+fn service_defaults_match_upstream() {
     let object = stored(
         &Service,
         service(json!({"selector": {"a": "b"}, "ports": [{"port": 80}]})),
@@ -35,7 +35,7 @@ fn defaults_are_upstreams() {
 }
 
 #[test]
-fn errors_are_upstreams() {
+fn service_validation_errors_match_upstream() {
     for (spec, expected) in [
         (json!({}), "ports: Required value"),
         (

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_may_share_an_address() {
+    fn masters_on_the_same_ip_address_with_different_ports_are_distinct_servers() {
         let servers = Servers::parse(&["https://10.0.0.1:6444".into()]).expect("valid");
         let ip = std::net::IpAddr::from([10, 0, 0, 1]);
         servers.learn(vec![(ip, 6443), (ip, 6444), (ip, 6445)]);

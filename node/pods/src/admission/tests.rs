@@ -59,7 +59,7 @@ fn check(spec: Value, expect: &str) {
 }
 
 #[test]
-fn resources() {
+fn pod_is_rejected_if_its_requests_exceed_the_free_resources_of_the_node() {
     let asks = |name: &str, amount: &str| json!({"containers": [{"name": "c", "resources": {"requests": {name: amount}}}]});
     let short = |name: &str, requested, used, capacity| {
         format!(

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn services() {
+    fn a_service_yields_environment_variables_for_its_cluster_ip_and_ports() {
         let service = serde_json::from_value(json!({"metadata": {"name": "my-db", "namespace": "n"},
             "spec": {"clusterIP": "10.43.0.9", "ports": [{"name": "p-q", "port": 80, "protocol": "TCP"}]}}))
         .expect("a service");

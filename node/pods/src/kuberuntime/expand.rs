@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references() {
+    fn variable_references_are_expanded_unless_unknown_escaped_or_malformed() {
         let check = |text: &str, expect: &str| {
             assert_eq!(
                 expand(text, |n| (n == "A").then(|| "1".to_string())),

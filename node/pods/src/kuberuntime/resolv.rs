@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn hostname_and_domain_come_from_the_pod_spec_and_the_hosts_file_lists_the_pod_ip() {
         let (name, domain) = hostname(
             &pod(json!({"containers": [], "hostname": "h", "subdomain": "s"})),
             "c",

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames() {
+    fn spdy_data_and_ping_frames_round_trip_and_an_invalid_frame_is_rejected() {
         let frame = data(5, b"hi", true);
         let head: [u8; HEAD] = frame[..HEAD].try_into().expect("a head");
         assert_eq!(body_length(&head), 2);

@@ -155,7 +155,7 @@ mod tests {
 
     /// Checks that attachment names and inline volume handles match upstream's, since external controllers compute the same names.
     #[test]
-    fn names_are_upstreams() {
+    fn attachment_names_and_inline_volume_handles_match_upstream() {
         let source = Source {
             driver: "driver".into(),
             handle: "handle".into(),

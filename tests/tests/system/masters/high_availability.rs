@@ -469,7 +469,7 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
 
 /// Runs all masters on one machine, each with its own ports, as in a first experiment.
 #[test]
-fn masters_may_share_an_address() -> Result<()> {
+fn several_masters_can_run_at_one_ip_address_on_different_ports() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let directories: Vec<tempfile::TempDir> = (0..3)

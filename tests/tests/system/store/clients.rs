@@ -24,6 +24,6 @@ fn python_etcd3_client_works_against_the_store() -> Result<()> {
 }
 
 #[test]
-fn patroni() -> Result<()> {
+fn patroni_etcd_client_works_against_the_store() -> Result<()> {
     python("patroni", "patroni_dcs.py", "patroni: nothing is left")
 }

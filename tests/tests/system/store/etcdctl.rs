@@ -81,7 +81,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn keys() -> Result<()> {
+fn etcdctl_can_put_get_delete_and_compact_keys_and_run_transactions() -> Result<()> {
     each(|_, ctl| {
         ctl.check("put a 1", "", "OK\n")?;
         ctl.check("put b", "from input", "OK\n")?;
@@ -138,7 +138,7 @@ fn etcdctl_watch_commands_work() -> Result<()> {
 }
 
 #[test]
-fn leases() -> Result<()> {
+fn etcdctl_grants_renews_lists_and_revokes_leases() -> Result<()> {
     each(|store, ctl| {
         let granted = ctl.ok("lease grant 600")?;
         let id = granted

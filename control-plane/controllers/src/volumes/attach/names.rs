@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_upstreams() {
+    fn unique_volume_names_and_attachment_names_match_upstream() {
         let volume = Attachable::of(&volume(json!([]))).expect("it has a driver");
         assert_eq!(volume.unique_name(), "kubernetes.io/csi/d.example^h^1");
         let name = volume.attachment("n1");

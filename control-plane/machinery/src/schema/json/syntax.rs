@@ -221,7 +221,7 @@ mod tests {
     use super::explain;
 
     #[test]
-    fn speaks_as_go_does() {
+    fn json_syntax_errors_have_the_same_messages_as_gos_json_parser() {
         for (text, expect) in [
             ("", "unexpected end of JSON input"),
             ("{", "unexpected end of JSON input"),

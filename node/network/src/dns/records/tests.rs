@@ -84,7 +84,7 @@ fn check(name: &str, kind: RecordType, expect: Expect) {
 }
 
 #[test]
-fn services() {
+fn service_names_resolve_to_their_a_srv_ptr_and_alias_records() {
     check(
         "web.ns.svc.cluster.local.",
         RecordType::A,

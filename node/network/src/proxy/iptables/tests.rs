@@ -75,7 +75,7 @@ fn cluster_ip_with_affinity_renders_the_expected_chains() {
 }
 
 #[test]
-fn load_balancer_with_local_policy_and_source_ranges() {
+fn load_balancer_with_local_policy_and_source_ranges_gets_the_expected_iptables_rules() {
     check(
         json!({"type": "LoadBalancer", "clusterIP": "10.43.0.5", "externalTrafficPolicy": "Local",
                "loadBalancerSourceRanges": ["192.0.2.0/24"], "ports": [{"name": "p80", "port": 80, "nodePort": 30080}]}),

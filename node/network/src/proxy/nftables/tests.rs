@@ -98,7 +98,7 @@ fn cluster_dns_and_headless_services_get_no_rule() {
 }
 
 #[test]
-fn load_balancer_with_local_policy_and_source_ranges() {
+fn load_balancer_rules_apply_source_ranges_and_the_local_traffic_policy() {
     check(
         json!({"type": "LoadBalancer", "clusterIP": "10.43.0.5", "externalTrafficPolicy": "Local",
                "loadBalancerSourceRanges": ["192.0.2.0/24"], "ports": [{"port": 80, "nodePort": 30080}]}),
