@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 
-/// The allocation sizes that glibc serves. mimalloc is faster, but it keeps freed blocks of these sizes, for each thread and size class,
-/// until a page of up to 4 MiB is empty. glibc merges them, and can release their memory.
+/// The allocation sizes, in bytes, that are served by glibc's allocator instead of mimalloc. mimalloc is faster, but it keeps freed blocks
+/// of these sizes, for each thread and size class, until a page of up to 4 MiB is empty. glibc merges freed blocks, and can release their
+/// memory.
 const GLIBC_SIZES: RangeInclusive<usize> = (20 << 10)..=(512 << 10);
 
 #[global_allocator]

@@ -58,7 +58,7 @@ pub fn parse_filter(args: &LogArgs) -> Result<EnvFilter> {
     })
 }
 
-/// Installs the process's only subscriber.
+/// Sets up logging by installing the process's only `tracing` subscriber.
 pub fn init(args: &LogArgs) -> Result<()> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(parse_filter(args)?)

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn getent_is_used_only_if_the_host_has_other_nss_modules() {
+    fn getent_is_used_only_if_nsswitch_conf_names_a_module_other_than_files_and_dns() {
         assert!(!has_other_modules(
             "group: sss\nhosts: files [NOTFOUND=return] dns # mdns",
             "hosts"

@@ -65,7 +65,7 @@ mod tests {
     /// Checks that a caught panic is counted and fails the test run. The test runs itself a second time under the script that wraps all
     /// whole-system tests and chaos runs.
     #[test]
-    fn a_panic_that_is_caught_is_counted_and_fails_the_run() {
+    fn caught_panic_is_counted_in_the_metrics_and_makes_the_fail_on_panic_script_fail() {
         const INNER: &str = "XEBEC_TEST_PANICS";
         if std::env::var_os(INNER).is_some() {
             super::install_hook();

@@ -23,7 +23,8 @@ use crate::history::Holders;
 /// The Service of type LoadBalancer, and the label `app` of the pods that it selects.
 pub const SERVICE: &str = "announced";
 const ROUND: Duration = Duration::from_millis(200);
-/// The time after the last fault within which some machine must hold each address.
+/// The time after the last fault within which the masters' virtual IP and the load balancer's address must each be held by some machine
+/// again.
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 /// The fixed start of an ARP packet: the types Ethernet and IPv4, the lengths of their addresses, and the first byte of the operation.
 const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
@@ -128,7 +129,7 @@ impl Arp {
         Ok(())
     }
 
-    /// Returns, for each address, the machines that have replied since the last call.
+    /// Returns, for each IP address, the MAC addresses that have sent an ARP reply for it since the last call.
     fn replies(&self) -> BTreeMap<Ipv4Addr, BTreeSet<String>> {
         let (mut replies, mut packet) = (BTreeMap::<_, BTreeSet<_>>::new(), [0; 28]);
         while recv(self.socket.as_raw_fd(), &mut packet, MsgFlags::empty()).is_ok() {

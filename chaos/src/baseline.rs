@@ -14,7 +14,8 @@ use crate::cluster::Cluster;
 
 /// The directory in [`HostProperty::folder`] that pods mount by `subPath`.
 pub const SUB_PATH: &str = "media";
-/// The file in the run's folder that lists the items that may remain at the end, one on each line.
+/// The name of the file, in the chaos run's folder, that lists the machine's processes, cgroups and other resources from before the first
+/// pod, one on each line. Only these may remain once all pods are deleted.
 const RECORD: &str = "baseline";
 /// The name prefixes of processes that exist only for pods.
 const POD_PROGRAMS: [&str; 4] = ["containerd-shim", "runc", "pause", "httpd"];

@@ -123,7 +123,8 @@ pub enum Kind {
     /// The node that holds the load balancer's address is switched off, so that the other end of its direct cable for pod traffic has no
     /// carrier.
     CablePeerOff,
-    /// A node's main routing table is flushed. Only the routes that the host's own network configuration sets up are restored.
+    /// A node's main routing table is flushed. The test then restores only the routes of the host's own network configuration, so the agent
+    /// must restore its own routes.
     FlushRoutes,
     /// A node's nftables are flushed, and forwarding is turned off.
     FlushRules,
@@ -198,7 +199,8 @@ impl Kind {
 }
 
 impl Kind {
-    /// Returns the fault's fixed target, or `None` if the target is chosen at random.
+    /// Returns the target that this kind of fault always has, such as a node or the leader. Returns `None` if the target is drawn at random
+    /// for each fault.
     fn target(self) -> Option<Target> {
         match self {
             Self::Agent

@@ -27,7 +27,7 @@ pub enum Space {
     Lease,
     /// Election keys, attached to a lease. The client that holds such a key is the leader.
     Leader,
-    /// Keys that only the elected leader writes.
+    /// Keys that a client writes only while it is the leader, which means that it holds an election key.
     Fenced,
 }
 
@@ -44,7 +44,7 @@ const SPACES: [(Space, &str); 6] = [
 pub const PREFIX: &str = "/chaos/";
 
 impl Space {
-    /// Returns the prefix that all keys of this space have, and no other key has.
+    /// Returns the key prefix of this key space. All of its keys have the prefix, and no other key has it.
     pub fn prefix(self) -> String {
         let named = SPACES.iter().find(|(space, _)| *space == self);
         let name = named.expect("every space has a name").1;
@@ -118,7 +118,8 @@ pub enum Call {
     Revoke { lease: i64 },
 }
 
-/// A transaction that performs its `writes` if all its conditions hold. If it writes nothing, it performs its `reads` instead.
+/// A transaction that performs its `writes` if all its conditions hold. If a condition fails or it has no writes, it performs its `reads`
+/// instead.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Transaction {
     pub conditions: Vec<Condition>,
@@ -193,7 +194,7 @@ pub struct Session {
     pub responses: Vec<Response>,
     /// The compaction revision, if the stream ended because its history was compacted.
     pub compacted: Option<i64>,
-    /// Whether the stream lasted until the end of the run.
+    /// Whether this watch stream stayed open until the end of the chaos run.
     pub to_the_end: bool,
 }
 
@@ -213,7 +214,8 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Builds the compact form of an event. `before` is the key's previous state, for watchers that request it.
+    /// Reduces a watch event to its revision and a hash. `before` is the key's previous state, which is included in the hash for watchers
+    /// that request it.
     pub fn of(event: &Event, before: Option<&Seen>) -> Self {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
@@ -272,7 +274,8 @@ pub struct VolumeUse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Did {
-    /// The database has started. Holds the last value that it found in its file, or `None` if earlier values are missing.
+    /// The test database has started. It writes consecutive numbers to its file, and this is the last number that it found there. It is
+    /// `None` if the numbers in the file have a gap.
     Open(Option<u64>),
     /// The database has synced this value to disk and acknowledged it to clients.
     Acknowledge(u64),
@@ -364,7 +367,7 @@ pub struct Sample {
     /// The time between the fault and this request.
     pub after: Duration,
     pub is_served: bool,
-    /// The node to which the client sent the request.
+    /// The node that the client took for the holder of the load balancer's address, and so sent the request to.
     pub holder: Option<usize>,
     /// Whether the node that runs the Service's pod was Ready, or `None` if no master responded.
     pub is_ready: Option<bool>,
@@ -388,7 +391,8 @@ pub struct History {
     /// The store's own history from the first revision of the run to the last, in order.
     pub events: Vec<Event>,
     pub members: Vec<MemberEnd>,
-    /// The databases' actions on their volumes, in chronological order across all nodes.
+    /// The recorded actions of the test databases on their volumes, such as opening a volume or syncing a value to it. They are in
+    /// chronological order across all nodes.
     pub volumes: Vec<VolumeUse>,
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,

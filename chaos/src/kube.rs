@@ -33,7 +33,8 @@ const WATCHERS: u32 = 4;
 /// The names of the fake nodes. There are several, so that a pod could be bound twice.
 const NODES: [&str; 3] = ["fake-1", "fake-2", "fake-3"];
 
-/// The state that the tasks of the Kubernetes workload share, in addition to the state that the store workload also has.
+/// The state that the chaos test's Kubernetes API clients share. Its field `shared` holds the state that the test's etcd API clients use
+/// too.
 pub struct Kube {
     pub shared: Rc<Shared>,
     masters: Vec<Kubeconfig>,
@@ -42,7 +43,8 @@ pub struct Kube {
     /// For each pod, the names of the nodes to which it was seen to be bound.
     bindings: RefCell<BTreeMap<String, Vec<String>>>,
     objects: objects::Objects,
-    /// The uids of the running pods, by pod name. The field `twice` lists the names that ran twice at the same time.
+    /// The UIDs of the running pods, by pod name. If two pods with the same name run at the same time, the name is recorded in the field
+    /// `twice`.
     running: RefCell<BTreeMap<String, String>>,
     twice: RefCell<Vec<String>>,
     /// Whether the fake nodes should stop.

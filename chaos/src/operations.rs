@@ -1,8 +1,9 @@
-//! `chaos run --level operations`: the manual's procedures in random order, on a cluster that is in use.
+//! `chaos run --level operations`: runs the procedures of Xebec's manual in random order, on a cluster that is in use.
 //!
-//! `plan` draws the next procedure, and `perform` types its commands. After each one, `verify` requires that the masters have equal
-//! hashes, that the acknowledged writes of `ledger` exist, and that the `inventory` of settings, objects and volume data has changed
-//! only where the procedure says so. The first violation ends the run, so that the data directories show it.
+//! The module `plan` picks the next procedure at random, and `perform` runs its commands. After each procedure, `verify` checks three
+//! things: the masters' stores have equal hashes, the acknowledged writes that `ledger` has recorded exist, and the `inventory` of
+//! settings, objects and volume data has changed only where the procedure says so. The first violation ends the run, so that it can still
+//! be seen in the data directories.
 
 mod application;
 mod hashes;

@@ -57,8 +57,8 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
     remove(cluster, "first").await
 }
 
-/// Waits until the cluster works after faults that ended at the time `at` since `start`. Processes that exit are restarted, but nothing
-/// else is repaired.
+/// Waits until the cluster works again after a set of faults. `at` is the time at which the faults ended, measured from `start`. Processes
+/// that exit are restarted, but nothing else is repaired.
 pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result<Recovery> {
     let name = format!("new-{}", at.as_millis());
     let mut masters = (0..cluster.members.len()).cycle();

@@ -49,7 +49,8 @@ impl Containers {
         })
     }
 
-    /// Checks the containers and their Service's clients, and then lets the agents remove the containers.
+    /// Ends the workload of the upgrade test. It checks that no container was restarted or replaced and that the Service's clients lost no
+    /// request, and then has the agents remove the containers.
     pub async fn end(self, cluster: &Cluster) -> Result<Verdict> {
         let tally = self.clients.take();
         drop(self.clients);

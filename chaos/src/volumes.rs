@@ -1,8 +1,9 @@
-//! The workload on real nodes: databases that each have their own volume and acknowledge what they have synced, and short-lived pods with
-//! new volumes. Some volumes stay on their node, and others follow their pod.
+//! The chaos workload that tests volumes on real nodes. It runs database pods, which each have their own volume and acknowledge a write
+//! after they have synced it, and short-lived pods with new volumes. Some volumes are bound to their node, and others can move to another
+//! node with their pod.
 //!
-//! A database is a shell script that writes numbers, so that it runs anywhere. All nodes are on this machine, so the databases append their
-//! actions to one shared file, in chronological order.
+//! Each database is only a shell script that writes numbers, so that it runs anywhere. All nodes are on this machine, so the databases
+//! append their actions to one shared file, in chronological order.
 
 mod driver;
 mod end;

@@ -11,7 +11,8 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition, APIServiceSpec, APIServiceStatus,
 };
 
-/// The label that marks an APIService as managed by the API server. It is created at startup and not synchronized afterwards.
+/// The label that marks an APIService as managed by the API server. The value `onstart` means that the APIService is created at startup and
+/// is not kept up to date afterwards.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "onstart");
 
 /// A group, its version, and upstream's group priority and version priority.
@@ -49,8 +50,8 @@ const GATED: [(Gate, Row); 1] = [(
     ("storagemigration.k8s.io", "v1", 15_800, 15),
 )];
 
-/// Creates the missing APIServices, and deletes those of gates that are off. A failed write is only logged, because only tools that
-/// list APIServices would notice.
+/// Creates the missing APIServices of the built-in API groups, and deletes those of groups whose feature gate is off. A failed write is
+/// only logged, because only tools that list APIServices would notice.
 pub async fn ensure(client: Client) {
     let ensured = LOCAL.map(|row| ensure_one(&client, row));
     let mut responses = futures::future::join_all(ensured).await;

@@ -48,8 +48,9 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
     }
 }
 
-/// Creates the DNS Service, adds its second IP family, or removes it with `--disable coredns`. It has no selector, because no pod backs it.
-/// A Service with a selector, or with other labels or ports, is the user's and is left alone.
+/// Reconciles the cluster DNS Service: creates it, adds its second IP family, or removes it if `--disable coredns` is set. The Service has
+/// no selector, because no pod backs it. An existing Service with a selector, or with other labels or ports, belongs to the user and is
+/// left alone.
 ///
 /// # Errors
 ///

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lease_is_rewritten_for_a_new_holder_at_half_its_duration_or_after_a_clock_jump() {
+    fn lease_is_rewritten_if_its_holder_changes_or_half_its_duration_passed_or_the_clock_jumped() {
         let at = |second| Timestamp::from_second(second).expect("in range");
         let spec = renewed(LeaseSpec::default(), "a", at(1000));
         assert!(is_current(&spec, "a", at(1299)));

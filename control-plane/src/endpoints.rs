@@ -53,7 +53,8 @@ pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationT
     }
 }
 
-/// Returns the masters' addresses that may be published as endpoints, leaving out those that only one machine can use.
+/// Returns the masters' addresses that may be published as endpoints, sorted and without duplicates. Loopback and unspecified addresses are
+/// left out, because other machines cannot use them.
 fn advertised<'a>(masters: impl Iterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
     let mut masters: Vec<SocketAddr> = masters.copied().collect();
     masters.retain(|master| !master.ip().is_loopback() && !master.ip().is_unspecified());

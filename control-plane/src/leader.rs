@@ -1,7 +1,8 @@
 //! Runs the scheduler and the controllers on the leading master, for as long as it leads.
 //!
-//! Leadership is gained and lost inside the process, and losing it never ends the process. Each term starts with its own informers and
-//! attaches its fence to every write, so that the store rejects the writes that a deposed leader still has in progress.
+//! Leadership is gained and lost inside the process, and losing it never ends the process. Each leadership term starts with its own
+//! informers and attaches its fencing token to every write, so that the store rejects the writes that a deposed leader still has in
+//! progress.
 //!
 //! Upstream: `cmd/kube-controller-manager/app`.
 
@@ -31,15 +32,16 @@ const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 /// A receiver of the fencing token of this process's leadership term, which is `None` while the process is not the leader.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
 
-/// The dependencies of the scheduler and controllers that run on the leader.
+/// The inputs that a master needs to run the scheduler and the controllers while it is the leader.
 pub struct Leader {
     pub backend: Arc<dyn Backend>,
     pub reader: Arc<dyn ObjectReader>,
     pub availability: Availability,
     pub options: watch::Receiver<Options>,
-    /// The scheduler's configuration, or `None` for an API server that a test runs alone. It then writes no component Leases either.
+    /// The scheduler's configuration, or `None` if a test runs only the API server. With `None`, the leader also does not write the Leases
+    /// of the scheduler and the controller manager.
     pub scheduler: Option<scheduler::Configuration>,
-    /// The holder's name in the components' Leases.
+    /// The name that this master writes as `holderIdentity` into the Leases of the scheduler and the controller manager.
     pub identity: String,
     pub leadership: Leadership,
     pub living: LivingMasters,

@@ -1,5 +1,5 @@
-//! The threads on which the scheduler and controllers run, including their calls to the API. Their hundreds of tasks would otherwise delay
-//! every request from the network.
+//! The separate threads on which the scheduler and the controllers run, including their calls to the API. If their hundreds of tasks shared
+//! the API server's threads, they would delay every request from the network.
 
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";
 
-/// The thread pool of the scheduler and controllers. It must outlive the API server, because a call from it may open a webhook connection
-/// that other requests then share.
+/// The thread pool of the scheduler and the controllers. It must outlive the API server: an API call that runs on this pool may open a
+/// connection to a webhook, and other requests then share that connection.
 pub(crate) struct LeaderThreads {
     pub handle: Handle,
     /// The pool's runtime. It is `None` only while the pool is being dropped.
@@ -45,7 +45,8 @@ impl LeaderThreads {
         })
     }
 
-    /// Returns a future that fails a health check while the threads run no new task. It must be run on other threads.
+    /// Returns a future that monitors the threads of the scheduler and the controllers. It fails a health check while those threads are
+    /// stalled and start no new task. The future itself must be run on other threads.
     pub fn watch(
         &self,
         health: &Health,

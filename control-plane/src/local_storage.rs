@@ -18,8 +18,8 @@ const CLASS: &str = "local";
 const K3S_CLASS: &str = "local-path";
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Creates or removes the local StorageClass and its CSIDriver, retrying until that succeeds. A webhook that intercepts all objects may
-/// have to start first.
+/// Creates the local StorageClass and its CSIDriver if `is_wanted` is set, and removes them otherwise. It retries until that succeeds,
+/// because an admission webhook that intercepts all objects may not have started yet.
 pub async fn keep(client: &Client, is_wanted: bool) {
     while let Err(status) = ensure(client, is_wanted).await {
         tracing::warn!(%status, "failed to reconcile the StorageClass {CLASS}; retrying");

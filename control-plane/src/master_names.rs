@@ -15,7 +15,8 @@ use crate::config::ControlPlaneConfig;
 use crate::control_plane::pki_config;
 
 const NAMESPACE: &str = "kube-system";
-/// How often a master checks that its entry in the ConfigMap of master names matches its settings. The check reads only the cache.
+/// How often a master checks that its entry in the ConfigMap that lists the names in each master's certificate matches its settings. The
+/// check reads only the watch cache.
 const PERIOD: Duration = Duration::from_secs(3);
 
 /// Keeps this master's entry in the ConfigMap of masters' certificate names up to date, until the future is dropped or a write is rejected.
@@ -34,7 +35,8 @@ pub(crate) async fn keep(
     }
 }
 
-/// Writes this master's certificate names to its entry in the ConfigMap, if they differ from the stored ones.
+/// Writes the DNS names and IP addresses of this master's API certificate to the master's entry in the ConfigMap `MASTER_NAMES`, if they
+/// differ from the stored ones.
 async fn publish(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -59,7 +61,8 @@ async fn publish(
     }
 }
 
-/// Removes the entries of machines that are no longer masters, so that they can rejoin as nodes.
+/// Removes the entries of machines that are no longer masters from the ConfigMap that lists the names in the masters' certificates. Those
+/// machines can then rejoin as nodes. `masters` holds the addresses of the current masters.
 pub(crate) async fn forget_removed(
     client: &Client,
     reader: &dyn ObjectReader,

@@ -22,7 +22,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use source::{Change, POLICIES, Source};
 
-/// The number of batches that a node may fall behind before it is disconnected. It gets a snapshot when it reconnects.
+/// The number of batches of NetworkPolicy updates by which a node's stream may fall behind before the node is disconnected. The node gets a
+/// full snapshot when it reconnects.
 const BACKLOG: usize = 4096;
 /// The number of bytes by which a node may fall behind the NetworkPolicy stream before it is disconnected. The limit is in bytes, since a
 /// single batch of updates can have megabytes.
@@ -110,7 +111,7 @@ async fn serve(
 struct Feed {
     source: Source,
     lines: broadcast::Sender<Bytes>,
-    /// The sizes of the batches that some node has not read yet, the newest first.
+    /// The size of each batch of NetworkPolicy updates that at least one node has not read yet, the newest batch first.
     sizes: VecDeque<usize>,
     /// The cached encoding of the whole state. It is cleared when the state changes.
     snapshot: Option<Bytes>,
@@ -158,7 +159,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Broadcasts a batch to the subscribed nodes, and returns whether there are any.
+    /// Broadcasts a batch of `lines` to the nodes that subscribe to this feed. Returns whether any node subscribes.
     fn send(&mut self, lines: Bytes) -> bool {
         self.sizes.truncate(self.lines.len());
         if self.sizes.iter().sum::<usize>() > BACKLOG_BYTES {

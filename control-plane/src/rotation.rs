@@ -32,7 +32,8 @@ pub(crate) struct Rotation {
     pub config: ControlPlaneConfig,
 }
 
-/// Applies every reload of the certificates and every change of the settings, until the future is dropped.
+/// Updates the running control plane each time that the certificates are reloaded or the cluster settings change, until the future is
+/// dropped.
 pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
     // What changed since the start read it is taken over, too.
     let (mut told, mut settings) = (true, rotation.config.settings.clone());

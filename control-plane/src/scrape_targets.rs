@@ -22,8 +22,9 @@ pub struct ScrapeTargets {
 }
 
 impl ScrapeTargets {
-    /// Updates the Endpoints to the addresses of all masters. It also removes the published certificate names of other machines, because
-    /// this is the only complete list of masters. It makes no request unless something differs.
+    /// Updates the Endpoints through which Prometheus finds the masters, so that they list the addresses that `masters` returns. It also
+    /// removes former masters from the ConfigMap in which each master lists the names in its API certificate, because only this method gets
+    /// the complete list of masters. It makes no request unless something differs.
     ///
     /// # Errors
     ///

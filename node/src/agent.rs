@@ -108,13 +108,14 @@ async fn run_once(
     outcome
 }
 
-/// The parts of the agent that run from its very start.
+/// The node agent's configuration, API clients and shared components that are created as soon as the agent starts.
 struct Agent {
     config: Arc<AgentConfig>,
     tasks: Tasks,
     client: kube::Client,
     heartbeat_client: kube::Client,
-    /// The API client that reads the objects that pods need. While the node is offline, it answers with the responses recorded in `store`.
+    /// The API client that reads the objects that pods need. While the node is offline, the client answers from the responses that were
+    /// saved earlier in the agent's offline `store`.
     pods_client: kube::Client,
     store: node_offline::Store,
     servers: Servers,

@@ -147,7 +147,8 @@ pub enum EnrollError {
         found: String,
         expected: String,
     },
-    /// The cluster's CA was completely rotated while the node was off, so neither trusts the other now.
+    /// The cluster's CA was completely rotated while the node was off, so the node and the cluster no longer trust each other's
+    /// certificates.
     #[error(
         "{server} is not of the cluster that this node has joined, or the cluster's CA was changed while this node was off: \
          its CA has the hash {found}; to join again, with its pods as they are, give a new token: --token, from \

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn api_servers_listed_before_the_watch_started_are_learned_too() {
+    async fn api_servers_already_in_the_service_cache_when_the_watch_starts_are_added_and_saved() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("servers");
         let servers = Servers::parse(&["https://10.0.0.1:6443".to_owned()]).unwrap();

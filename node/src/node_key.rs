@@ -1,6 +1,7 @@
-//! The key by which the cluster tells this machine from another one with the same name (docs/adr/0065-a-node-is-one-machine.md).
+//! The key pair by which the cluster tells this machine from another one with the same name (docs/adr/0065-a-node-is-one-machine.md).
 //!
-//! It is made once and stays in the data directory. The Node names its public half, and certificate requests are signed with it.
+//! It is generated once and stays in the data directory. An annotation on the Node holds the public key, and certificate requests are
+//! signed with the private key.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +13,12 @@ use k8s_openapi::api::core::v1::Node;
 
 /// The annotation on Nodes and certificate requests that holds the node's public key, in hexadecimal digits.
 pub(crate) const ANNOTATION: &str = "xebec.io/node-key";
-/// The annotation on certificate requests that holds the signature of `spec.request`.
+/// The annotation on a CertificateSigningRequest that holds the signature of its `spec.request`, made with the key that identifies the
+/// node's machine.
 const SIGNATURE: &str = "xebec.io/node-key-signature";
 const FILE: &str = "node-key";
 
-/// This machine's identity as a node.
+/// The key pair by which the cluster tells this machine apart from another machine with the same node name.
 pub struct NodeKey(Ed25519KeyPair);
 
 impl NodeKey {

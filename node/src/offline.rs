@@ -31,7 +31,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Offline {
     pub(crate) config: Arc<AgentConfig>,
-    /// The direct client of the masters, which does not replay stored objects.
+    /// A client that gets its responses only from the masters, and never from the objects that the node has saved for offline operation.
     pub(crate) masters: kube::Client,
     pub(crate) store: Store,
     pub(crate) pods: Arc<Pods>,

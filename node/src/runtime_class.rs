@@ -1,4 +1,5 @@
-//! Labels the Node with the handlers of its containerd. A controller creates RuntimeClasses that select nodes by these labels (ADR 0077).
+//! Labels the Node with the runtime handlers that its containerd is configured with. A controller creates RuntimeClasses that select nodes
+//! by these labels (ADR 0077).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_labels_follow_the_runtime_handlers() {
+    fn node_labels_are_added_for_new_runtime_handlers_and_removed_for_missing_ones() {
         let labels =
             json!({"zone": "a", "runtime.xebec.io/crun": "true", "runtime.xebec.io/kata": "true"});
         let labels = serde_json::from_value(labels).expect("labels");

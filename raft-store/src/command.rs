@@ -34,7 +34,7 @@ pub enum Command {
     },
     AuthChange(AuthChange),
     AuthToken(AuthToken),
-    /// A command wrapped with the version of the users and roles under which it was authorized.
+    /// A command, together with the version that the store's users and roles had when the command was authorized.
     Authorized {
         version: u64,
         command: Box<Command>,

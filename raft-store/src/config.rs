@@ -37,8 +37,8 @@ pub struct Config {
     pub name: String,
     /// URLs under which other members reach this one.
     pub peer_urls: Vec<String>,
-    /// Whether `peer_urls` also apply to a member that has data, which then notifies the others that it has moved. etcd instead keeps the
-    /// URLs that the cluster knows.
+    /// Whether a member that already has data adopts the configured `peer_urls` if they differ from its registered ones. It then notifies
+    /// the other members that it has moved. etcd instead keeps the URLs that the cluster has registered.
     pub peer_urls_may_change: bool,
     /// The URLs on which to listen for other members; empty for a member that never has peers.
     pub listen_peer_urls: Vec<String>,
@@ -125,7 +125,8 @@ pub struct Options {
     pub hash_check_interval: Option<Duration>,
     /// The advice for an operator if the data is wrong and no healthy majority is left. It is appended to such errors.
     pub recovery_advice: String,
-    /// The peer URLs that other members had recently. A member whose state is unreadable reports its own new address to them.
+    /// The peer URLs that the other members had recently. If this member's address has changed and it cannot read the membership from its
+    /// own state, it announces its new address at these URLs.
     pub known_peer_urls: Vec<String>,
     /// How long all members must have run a version that reads the newest data format before an existing directory is upgraded to that
     /// format; by default an hour. Version 0.4 then opens the directory only after [`crate::downgrade_data`].

@@ -52,7 +52,8 @@ pub struct Identity {
     /// Whether the member was added to an existing cluster. It must then never create a cluster under these ids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
-    /// The number of times N that the state was replaced. The state is in `state` at first, and then in `state.N`.
+    /// The number of times that the state database has been replaced. The database is in the directory `state` while this is 0, and in
+    /// `state.N` when it is N.
     #[serde(default, skip_serializing_if = "is_zero")]
     state_generation: u64,
     /// The number of times N that the log was replaced. The log is in `log` at first, and then in `log.N`.
@@ -99,7 +100,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks and opens the directory; an empty one gets the identity that `new_identity` makes.
+    /// Locks and opens the data directory. If the directory is empty, it is initialized with the cluster id and the member id that
+    /// `new_identity` returns.
     pub fn open(
         path: &Path,
         expected_cluster_id: Option<u64>,
@@ -112,7 +114,8 @@ impl DataDir {
         Self::open_as(path, expected_cluster_id, founder)
     }
 
-    /// Locks and opens the directory like [`DataDir::open`], but `new_identity` provides a complete identity.
+    /// Locks and opens the data directory like [`DataDir::open`]. The difference is that, for an empty directory, `new_identity` returns a
+    /// whole `Identity` and not just the cluster id and the member id.
     pub fn open_as(
         path: &Path,
         expected_cluster_id: Option<u64>,
@@ -264,7 +267,8 @@ impl DataDir {
         write_identity(&self.path, &self.current.lock()).map(|()| true)
     }
 
-    /// Whether the open state was deleted. RocksDB does not notice that before its next flush.
+    /// Returns whether the files of the open state database have been deleted from the disk. RocksDB does not notice that before its next
+    /// flush.
     pub fn state_is_deleted(&self) -> bool {
         let state = self.state();
         // A snapshot may replace the state meanwhile.
@@ -292,7 +296,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns the directory's format, which may have been raised since it was opened.
+    /// Returns the version number of the data directory's on-disk format. It may have been upgraded since the directory was opened.
     pub fn format(&self) -> u32 {
         self.current.lock().format
     }
@@ -314,8 +318,9 @@ impl DataDir {
     }
 
     /// Downgrades the data directory's format, and switches to the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`].
-    /// Both must be durable, and hold nothing that needs [`COMPACT_FORMAT`]. After an error it is unknown whether the old or the new data
-    /// is in effect.
+    ///
+    /// That state and that log must be durable. They must contain nothing that needs [`COMPACT_FORMAT`]: no compressed log records, and no
+    /// state rows that only refer to a value. After an error it is unknown whether the old or the new data is in effect.
     pub fn adopt_expanded(&self, auth: &AuthRows) -> io::Result<()> {
         let mut current = self.current.lock();
         let mut next = *current;
@@ -419,7 +424,8 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses a directory that holds something else, before anything is written into it.
+/// Fails if the directory `path` has an entry that does not belong to a store's data directory. The check runs before anything is written
+/// into the directory.
 fn check_entries(path: &Path) -> Result<(), OpenError> {
     let failed = |source| OpenError::DataDir {
         path: path.to_owned(),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_file_descriptors_are_reserved_for_files() {
+    fn some_file_descriptors_are_kept_from_connections_so_that_the_store_can_open_files() {
         let check = |limit, expect| assert_eq!(first_reserved(limit), expect, "{limit:?}");
         check(Some(256), 128);
         check(Some(1024), 512);

@@ -26,12 +26,12 @@ use reserve::Reserve;
 const FOR_START: Amount = Amount::new(4 << 20, 32);
 /// The disk space that is needed to create a small log segment.
 pub const FOR_LOG: Amount = Amount::new(2 << 20, 4);
-/// The disk space that a flush of the state needs.
+/// The free disk space that is needed to flush the Raft state machine's database to disk.
 pub const FOR_STATE: Amount = Amount::new(16 << 20, 16);
-/// How much of the member's reserved disk space is released to other programs in one step. It is small, because whatever is filling the
-/// disk may use it up.
+/// The amount of the member's reserved disk space that is freed at a time, so that other programs can write to a full disk. It is small,
+/// because the program that is filling the disk may use up the freed space.
 const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
-/// The part of the reserved disk space that a running member does not use, so that it can start again later.
+/// The part of the reserved disk space that a running member never uses, so that the member has enough space for its next start.
 const RESERVED_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
 /// The part of the reserved disk space that is never released to other programs.
 const RESERVED_FOR_STORE: Amount = Amount::new(24 << 20, 128);
@@ -65,7 +65,7 @@ pub struct DiskStatus {
     pub hung: Option<Duration>,
 }
 
-/// The notice that a member with a low disk sends to the other members.
+/// A message in which a member tells the other members whether its disk is low on space, and whether it rejects writes for that reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskNotice {
     pub is_low: bool,
@@ -79,7 +79,8 @@ pub struct Disk {
     threshold: Amount,
     reserve: Reserve,
     known: Mutex<DiskState>,
-    /// Whether any member's low-disk notice (`DiskNotice`) in `known` blocks writes. It is cached here because every write checks it.
+    /// Whether writes must be rejected because a member is low on disk space, according to the `DiskNotice` of any member in `known`. It is
+    /// cached here because every write checks it.
     refuses_writes: AtomicBool,
     /// The number of writes that are waiting for space.
     waiting: AtomicUsize,
@@ -94,7 +95,8 @@ struct DiskState {
     free: Amount,
     measured: Instant,
     own: DiskNotice,
-    /// The disk notices of other members, each with the time when it arrived.
+    /// The notices in which other members report that their disks are low on space, keyed by member id. Each is stored with the time when
+    /// it arrived.
     notices: BTreeMap<u64, (DiskNotice, Instant)>,
     shared_until: Instant,
 }
@@ -206,7 +208,7 @@ impl Disk {
         known.own
     }
 
-    /// Records another member's notice about its disk.
+    /// Records another member's report of whether its disk is low on space.
     pub fn note(&self, member: u64, notice: DiskNotice) {
         let mut known = self.known.lock();
         known.notices.insert(member, (notice, Instant::now()));
@@ -221,12 +223,13 @@ impl Disk {
             .store(!blocking.is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether writes that need space are refused, unless they may use the reserve.
+    /// Returns whether writes that need disk space are currently rejected, because a member has reported a low disk. Writes that may use
+    /// the store's reserved disk space are exempt.
     pub fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
-    /// Returns the members, including this one, whose disk notice satisfies `such`.
+    /// Returns the ids of the members, including this one, whose last report of low disk space satisfies the predicate `such`.
     pub fn members(&self, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
         self.known.lock().members(self.member, such)
     }
@@ -244,7 +247,8 @@ impl Disk {
         }
     }
 
-    /// Returns whether `bytes`, and the files of a flush, can be written without using the reserve.
+    /// Returns whether the disk has `bytes` free bytes, and enough free inodes for a flush of the state, without counting the member's
+    /// reserved space.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let needed = Amount::new(bytes, FOR_STATE.inodes);
         self.threshold.bytes == 0
@@ -348,7 +352,8 @@ impl Disk {
 struct Wait<'a> {
     disk: &'a Disk,
     needed: Amount,
-    /// The time when space was last released from the reserve for this write, or `None` until the write has failed.
+    /// The time at which a part of the store's reserved disk space was last freed so that this write could be retried, or `None` if the
+    /// write has not failed yet.
     released: Option<std::time::Instant>,
 }
 

@@ -204,7 +204,8 @@ impl Engine {
         self.write(writes, |_, _| None)
     }
 
-    /// Writes a batch like [`Self::commit`], but stores each large value only once. The data directory's format must allow that.
+    /// Writes a batch like [`Self::commit`], but stores each large value only once: the row in the column family `current` holds a
+    /// reference to the value in `rev` instead of a copy. The data directory's format must support such references.
     pub fn commit_with_references(&self, writes: &WriteSet) -> Result<(), EngineError> {
         self.write(writes, |family, row| {
             references::in_place_of(family, row, writes)
@@ -336,7 +337,7 @@ impl<'a> Bulk<'a> {
         written.map_err(failed)
     }
 
-    /// Writes the remaining rows. Nothing is durable before a flush.
+    /// Writes the rows that are still buffered to the database. The rows are not durable until the database is flushed.
     pub fn finish(mut self) -> Result<(), EngineError> {
         self.write()
     }
@@ -436,7 +437,8 @@ fn scan(
     })
 }
 
-/// Visits the rows of a key range as they are stored, without resolving references.
+/// Calls `visit` for each row of a key range, exactly as it is stored. A row that only refers to a large value stored elsewhere is passed
+/// as that reference, and the value is not looked up.
 fn scan_stored(
     engine: &Engine,
     mut options: ReadOptions,
@@ -465,8 +467,8 @@ fn scan_stored(
     rows.status().map_err(|error| engine.failed(error))
 }
 
-/// Reads directly from the database, without a snapshot. Fetching a row of the column family `current` may take two reads, with no
-/// isolation between them, so only the writer of that family may read it this way.
+/// Reads directly from the database, without a snapshot. Fetching one row of the column family `current` may take two reads, and a write
+/// could happen between them. So only the code that writes to that column family may read it this way.
 impl Read for Engine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         get(self, &ReadOptions::default(), family, key)

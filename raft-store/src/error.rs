@@ -116,7 +116,7 @@ pub enum Error {
     ClusterIdMismatch,
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// The write's fence does not hold, because the writer has lost its leadership. Nothing was changed.
+    /// The write was conditional on the writer still being the leader, and the writer has lost its leadership. Nothing was changed.
     #[error("the write's fence no longer holds")]
     Fenced,
     /// The write entered the log of a leader that is gone; it may or may not take effect.

@@ -16,7 +16,7 @@ pub fn end_after_write(what: &str, error: &dyn WriteError) -> ! {
     end_process(what, error)
 }
 
-/// Ends the process when the state on disk is no longer known.
+/// Exits the process after a failure that leaves it unknown what is stored on disk. `what` names the failed operation in the error message.
 pub fn end_process(what: &str, error: &dyn Display) -> ! {
     let advice = "the state on disk is unknown to this process: check the disk, then restart";
     exit(what, error, advice)

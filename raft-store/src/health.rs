@@ -30,7 +30,8 @@ pub struct MemberHealth {
     pub lag: Duration,
     /// How long a sync of the member's disk has been unfinished, once that is more than [`crate::limits::DISK_HUNG_AFTER`].
     pub disk_hung: Option<Duration>,
-    /// Whether the member's hash differs from another member's, and no majority shows which of them is wrong.
+    /// Whether the hash of the member's state differs from that of another member, while no majority of members agrees on a hash that would
+    /// show which of them is wrong.
     pub hash_mismatch: bool,
     /// A lower bound on the disk space that the member lacks to receive the leader's state, or 0 if it is not waiting for space.
     pub missing_bytes: u64,
@@ -46,8 +47,8 @@ impl MemberHealth {
             .any(|repair| repair.finished_unix_seconds.is_none())
     }
 
-    /// Returns the paths at which this member's [diverged](Repair::diverged) repairs have kept its old data. The paths are on the member's
-    /// machine. Each is returned until an operator deletes the data.
+    /// Returns the paths at which repairs of this member have kept old data that [contradicted](Repair::diverged) the cluster's data. The
+    /// paths are on the member's machine. Each path is returned until an operator deletes the data there.
     pub fn diverged_data(&self) -> impl Iterator<Item = &Path> {
         let diverged = self.repairs.iter().filter(|repair| repair.diverged);
         diverged.filter_map(|repair| repair.old_data.as_deref())

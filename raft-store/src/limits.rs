@@ -21,7 +21,8 @@ pub const MAX_LEASE_TTL_SECONDS: i64 = 9_000_000_000;
 /// Most leases revoked by one proposal when many expire together.
 pub const MAX_EXPIRED_PER_PROPOSAL: usize = 256;
 
-/// The maximum number of keys that a short range may scan. Reading this many is cheaper than handing the request to another thread.
+/// The maximum number of keys that a range read may scan and still count as short. A short range is read on the calling thread, because
+/// reading this many keys is cheaper than handing the request to another thread.
 pub const SHORT_RANGE_KEYS: usize = 500;
 /// The maximum size in bytes of the keys and values that a range read may scan and still count as short. A short range is read without
 /// handing it to another thread.
@@ -44,16 +45,17 @@ pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
-/// The batch size up to which the only voter of a cluster briefly delays a log entry, to wait for the next commands of the clients that it
-/// has just answered.
+/// The largest number of commands in a batch for which the only voter of a cluster waits before it writes the next log entry. The brief
+/// wait lets the clients that it has just answered send their next commands, so that those share one entry.
 pub const GATHERED_COMMANDS: usize = 32;
 /// How long a sole voter lingers for more commands before it proposes a batch.
 pub const GATHERING_TIME: Duration = Duration::from_micros(150);
 /// The time limit for the next write to arrive after a batch was answered. If it arrives within this time, the only voter of a cluster
 /// waits briefly for the batch's other clients to write again, so that their writes share one log entry.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
-/// The base-2 logarithm of the maximum number of batches that a sole voter proposes without waiting for more commands. It backs off from
-/// waiting in this way when the clients' next writes do not arrive in time.
+/// The base-2 logarithm of the longest pause in waiting for commands, counted in batches. The only voter of a cluster normally waits
+/// briefly for more commands before it proposes a batch. If its clients' next writes do not arrive in time, it proposes the following
+/// batches without waiting. The number of those batches doubles with each unsuccessful wait, up to this limit.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
 /// The longest time that a command waits for other commands to share its disk sync with, even if its caller allows a longer delay.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
@@ -70,8 +72,8 @@ pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;
 /// The maximum mean disk sync time at which the only voter of a cluster writes its log on the member's own thread. With a slower disk, the
 /// background flusher writes the log, so that the member's thread can do other work.
 pub const LOG_SYNC_FLUSHED_HERE: Duration = Duration::from_millis(2);
-/// The number of consecutive log syncs that an election may have to wait for: one for the votes, one for the new leader, and before each of
-/// them a sync that the disk may already be busy with.
+/// The number of log syncs (fsyncs) that an election may have to wait for, one after another. One sync stores the votes and one is made for
+/// the new leader. Before each of those two, the disk may have to finish a sync that is already running.
 pub const CANDIDACY_SYNCS: u32 = 4;
 /// The time after which a candidacy counts as failed, however slow the disks are.
 pub const LONGEST_CANDIDACY: Duration = Duration::from_secs(5);
@@ -106,7 +108,8 @@ pub const LOG_SEGMENTS_KEPT: u64 = 3;
 
 /// The maximum number of learners that are not promoted automatically (etcd's `--max-learners` default).
 pub const MAX_LEARNERS: usize = 1;
-/// The maximum lag, in log entries, at which a member that was added as a voter is promoted to vote.
+/// How many log entries a new member may lag behind the leader and still be promoted to a voter. It applies to a member that was added as a
+/// voter, which first catches up without a vote.
 pub const PROMOTION_LAG_ENTRIES: u64 = 1_000;
 /// How long a request may wait for consensus, in addition to two election timeouts, as in etcd.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -125,7 +128,7 @@ pub const PEER_FRAMES_PER_WRITE: usize = 64;
 pub const PEER_BUFFER_BYTES: usize = 32 * 1024;
 /// The maximum number of connections from other members at one listener.
 pub const PEER_CONNECTIONS: usize = 128;
-/// The maximum number of peer TLS handshakes that wait to be accepted.
+/// The maximum number of incoming peer connections that have finished their TLS handshake and are queued until the member accepts them.
 pub const PEER_HANDSHAKES: usize = 16;
 /// The maximum number of append requests in flight to one member.
 pub const PEER_APPENDS: usize = 64;
@@ -150,8 +153,8 @@ pub const WATCH_BATCH_REVISIONS: usize = 1_000;
 /// it over this size.
 pub const WATCH_BATCH_BYTES: usize = 1024 * 1024;
 
-/// The threshold for batching watch notifications. With at least this many watchers of one change, notifying them takes longer than making
-/// the change.
+/// The number of notified watchers from which the dispatch of watch events pauses, so that the following changes are sent in batches. With
+/// at least this many watchers of one change, notifying them takes longer than making the change.
 pub const WATCH_CROWD: usize = 16;
 /// How long changes that have many watchers are collected into one batch before the watchers are notified. Without this pause, the store
 /// would spend all of its time notifying watchers.
@@ -160,11 +163,13 @@ pub const WATCH_CROWD_PAUSE: Duration = Duration::from_millis(1);
 /// The number of revisions that one background compaction step cleans up.
 pub const COMPACTION_STEP_REVISIONS: usize = 1_000;
 
-/// The size of the cache of recently written or read rows, in bytes. It counts the keys and values of live keys, and their slots.
+/// The size limit of the cache of recently written or read rows, in bytes. The size counts the cached keys and values, and the cache's own
+/// entry for each key.
 pub const KNOWN_ROWS_BYTES: usize = 8 * 1024 * 1024;
 /// The size of the largest row that the row cache keeps, in bytes.
 pub const KNOWN_ROW_BYTES: usize = 64 * 1024;
-/// The number of recent range reads that the row cache remembers as misses. Each takes 4 bytes.
+/// The number of recently read key ranges that the row cache remembers although it has not cached them, so that it can cache a range that
+/// is read again. Each takes 4 bytes.
 pub const ASKED_RANGES: usize = 4096;
 
 /// Memory for cached RocksDB blocks, bytes.
@@ -184,7 +189,8 @@ pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
 /// The number of bytes that compactions may remove before the removals are flushed to disk.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
-/// The number of changes that a compaction must remove for the removals to be flushed to disk, however few bytes they amount to.
+/// The number of historical changes that a compaction must remove before the removals are flushed to disk, even if they amount to only a
+/// few bytes.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// The size of RocksDB's write buffer for each column family, in bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
@@ -208,11 +214,13 @@ pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The number of free inodes below which a disk is low.
 pub const DISK_RESERVE_INODES: u64 = 256;
-/// The disk space that is held in reserve for a full disk, in bytes. It is used for starts, and for the writes that free space.
+/// The disk space, in bytes, that a member reserves in case its disk becomes full. The member then uses this space to start, and for the
+/// writes that free disk space.
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
-/// How long a member's report of the state of its disk stays valid. A member's response to such a report stays valid for the same time.
+/// How long a member's report of the state of its disk, such as low space, stays valid after it arrives. For the same time, a member that
+/// has responded to such a report is assumed to have enough disk space, unless it has reported otherwise.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// The interval between measurements of the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -232,13 +240,15 @@ pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
 pub const ROUND_TRIP_SAMPLES: usize = 3;
 /// Time between two probes of another member.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a new connection, or the response to a probe or a heartbeat, may take (or the election timeout, if that is longer).
+/// The timeout for connecting to another member, and for its response to a probe or a heartbeat. If the election timeout is longer, that is
+/// used instead.
 pub const PEER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the receiver of a long message tells the sender that it is still arriving.
 pub const PEER_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// The duration of a log sync after which the disk counts as hung.
 pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
-/// The usual time between two comparisons of hashes. Each reads the whole state once.
+/// The usual interval at which the members compare the hashes of their state, to detect diverged data. Each comparison reads a member's
+/// whole state once.
 pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long another member may take to compute its hash.
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(120);

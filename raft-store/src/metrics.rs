@@ -115,7 +115,7 @@ impl Default for Metrics {
     }
 }
 
-/// The metrics of the connections to one other member. The default value belongs to no member.
+/// The metrics of the connections to one other member of the store. The `Default` value is a placeholder that is not tied to any member.
 #[derive(Clone, Debug)]
 pub struct PeerMetrics {
     pub sent: Counter,

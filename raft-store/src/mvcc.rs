@@ -28,7 +28,7 @@ pub mod validate;
 use crate::Error;
 use engine::EngineError;
 
-/// The range of revisions that a view holds.
+/// The newest revision and the compacted revision of a view of the store, which bound the revisions that can be read from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionBounds {
     /// The newest revision.

@@ -1,4 +1,5 @@
-//! Calls between members: framed messages over two long-lived connections per direction and pair, one of them for entries.
+//! Calls between members, as framed messages. Each member keeps two long-lived connections to each other member: one for log entries, and
+//! one for all other calls.
 //!
 //! `net` provides byte streams (TCP, TLS, or a simulator's), `frame` splits them into checksummed frames, `connection` and `link` are the
 //! client side, `server` is the server side, and `message` encodes the content. Every connection begins with a handshake that names the

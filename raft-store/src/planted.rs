@@ -9,29 +9,32 @@ pub enum Bug {
     StaleRead,
     /// A planted bug: some events reach no watcher.
     DropWatchEvent,
-    /// A planted bug: a write is applied although its fence no longer holds.
+    /// A bug that tests turn on deliberately: a write is applied although its fence, the condition that rejects the writes of a former
+    /// leader, no longer holds.
     SkipFence,
     /// A planted bug: a member keeps applied entries that the leader does not have.
     KeepDiverged,
-    /// A planted bug: a copy of a member takes the place of the original, which still responds.
+    /// A bug that is injected for testing: a process that runs on a copy of a member's data is accepted as that member, although the
+    /// original still responds.
     AdmitClone,
     /// A planted bug: a missing log is treated as an empty log.
     TrustMissingLog,
     /// A planted bug: the leader does not notice that a follower has lost entries.
     IgnoreReversion,
-    /// A planted bug: a response to a heartbeat counts only within the heartbeat's interval.
+    /// A bug injected for testing: the leader ignores a response to a heartbeat if it arrives later than one heartbeat interval.
     DropLateHeartbeat,
     /// A planted bug: a member votes in the middle of its repair.
     VoteDuringRepair,
-    /// A planted bug: a member without log and state is treated as a new member.
+    /// A bug that is injected for testing: an existing member that has lost its log and its state is treated as a new member.
     TrustEmptiedMember,
-    /// A bug that tests can inject: a member whose old data contradicts the cluster's data raises no alarm.
+    /// A bug that tests can inject: a member raises no alarm when the data that it had before a repair contradicts the cluster's data.
     ForgetLostWrites,
-    /// A deliberately planted bug: the member's state is opened for writing although it cannot be read.
+    /// A bug injected for testing: the member's state database is opened for writing even though reading it has failed.
     WriteUnverified,
     /// A planted bug: a member whose data was rolled back is stopped for a repair, whether or not any member can repair it.
     StopReverted,
-    /// A planted bug: a member with a bad block stops for a repair, although the other members have no majority.
+    /// A bug that tests can enable on purpose: a member that has an unreadable disk block stops for a repair, although the other healthy
+    /// voters are not a majority without it.
     CountAbsentVoters,
     /// Turns off the verification and repair of members, so that the simulation runs plain Raft as a baseline. As in etcd, a member that
     /// has lost its log does not run.

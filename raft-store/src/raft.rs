@@ -1,6 +1,6 @@
-//! Raft (openraft) behind this crate's own names: types, state machine, network.
+//! Wraps the Raft library openraft: its types, the state machine and the network.
 //!
-//! Everything of openraft that the rest of the crate sees is named here. Must not know gRPC.
+//! The rest of the crate uses openraft only through the names that this module exports. This module must not depend on gRPC.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/raft.go`.
 

@@ -35,8 +35,8 @@ const DIVERGED: &str = "diverged";
 
 static RESTART_WANTED: AtomicBool = AtomicBool::new(false);
 
-/// Whether a member in this process has ended in order to be repaired by its next start. The program should start again:
-/// whatever it has cached of the store may be wrong.
+/// Returns whether a store member in this process has stopped so that its data can be repaired at its next start. The whole program should
+/// then restart, because whatever it has cached from the store may be wrong.
 pub fn restart_wanted() -> bool {
     RESTART_WANTED.load(Ordering::SeqCst)
 }
@@ -75,8 +75,9 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
     }
 }
 
-/// Marks a repair in `repairs` as diverged if its old data in `directory` has a `diverged` marker file, and adds the repair if it is not
-/// listed. This raises the alarm for that data again, in case the list of repairs was lost or was rewritten by version 0.4.
+/// Updates `repairs` from the data directories that earlier repairs have moved aside into `directory`. If such old data has a `diverged`
+/// marker file, which means that it contradicted the cluster's data, its repair is marked as diverged, and is added to `repairs` if it is
+/// missing there. This raises the alarm for that data again, in case the list of repairs was lost or was rewritten by Xebec 0.4.
 fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Repair>) {
     // The folder may be the file system's own, which only root can read.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -271,7 +272,8 @@ impl Repairs {
         self.clear()
     }
 
-    /// Records a repair that needed no other member.
+    /// Records a repair of this member's data directory that the member made by itself, without data from another member. `cause` describes
+    /// what had happened.
     pub fn record_local(&self, cause: &str) -> io::Result<()> {
         self.record(starting(cause))
     }

@@ -83,7 +83,7 @@ pub struct RestoreOptions {
     pub initial_advertise_peer_urls: Vec<String>,
     /// Whether to accept a file whose final checksum is absent or wrong.
     pub skip_hash_check: bool,
-    /// The amount that is added to the revision, so that no client has seen a newer one.
+    /// The amount by which the restored revision is increased, so that it is higher than any revision that a client saw before the restore.
     pub bump_revision: i64,
     /// Whether to mark the history as compacted, so that every watcher and cache starts over.
     pub mark_compacted: bool,

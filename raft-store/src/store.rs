@@ -1,4 +1,5 @@
-//! The store's handle, which validates a request and then reads the view or proposes a command.
+//! The store's public handle. It validates each request, and then either reads from this member's applied state or proposes a command to
+//! Raft.
 //!
 //! The store's components are assembled here (`open`). The rules of the data model are in `mvcc`, and those of consensus in `raft`.
 //!
@@ -69,7 +70,7 @@ use to_leader::ToLeader;
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
-    /// Whether this handle's writes are accepted even when the disk is low.
+    /// Whether writes through this handle are accepted even when the disk is low on free space.
     uses_reserve: bool,
     /// The number of bytes by which this handle's requests may exceed the configured size limit.
     extra_request_bytes: usize,
@@ -191,7 +192,8 @@ impl Store {
         ))
     }
 
-    /// Returns the current view, and the response to the request if all rows that it needs are in the row cache.
+    /// Tries to serve a range request from the in-memory row cache. Returns the current read view of the store, together with the response,
+    /// which is `None` unless the cache has every row that the request needs.
     fn known_range(
         &self,
         request: &RangeRequest,
@@ -209,8 +211,8 @@ impl Store {
         self.txn_with_permit(request).await.map(|(reply, _)| reply)
     }
 
-    /// Runs a transaction like [`Store::txn`], and also returns the memory permit that its response holds. Large responses of many clients
-    /// wait for each other's permits.
+    /// Runs a transaction like [`Store::txn`], and also returns the permit that reserves memory for its response. The memory for responses
+    /// is limited, so a transaction with a large response may wait until other callers have dropped their permits.
     pub async fn txn_with_permit(
         &self,
         request: TxnRequest,
@@ -467,7 +469,8 @@ impl Store {
         metrics
     }
 
-    /// Waits until the other members know this member: it has found its cluster, and the cluster has a leader.
+    /// Waits until this member has published its name and addresses to the other members. That requires that it has found its cluster, and
+    /// that the cluster has a leader.
     pub async fn ready(&self) -> Result<(), Error> {
         let mut published = self.inner.node.published.clone();
         let published = published.wait_for(|published| *published).await;

@@ -1,5 +1,5 @@
-//! Runs work that must not block other tasks on separate threads. A simulation has only one thread, and runs that work on it in virtual
-//! time.
+//! Runs blocking work on separate threads, so that it does not hold up other tasks. In a simulation test there is only one thread, and the
+//! work runs on that thread in virtual time.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -22,12 +22,13 @@ pub fn simulate() {
     SIMULATED.set(true);
 }
 
-/// Whether members on this thread are simulated.
+/// Returns whether simulation is turned on for this thread. In a simulation, the store members that are opened on this thread run all their
+/// work on it, in virtual time.
 pub fn simulated() -> bool {
     SIMULATED.get()
 }
 
-/// Slows down the simulated disk of the code that runs next by `factor`.
+/// Makes simulated disk operations on this thread take `factor` times as long from now on.
 pub fn slow_disk(factor: u32) {
     SLOWNESS.set(factor);
 }
@@ -57,7 +58,8 @@ pub fn simulated_write() -> io::Result<()> {
     }
 }
 
-/// Returns the free space of the simulated disk, which counts for both bytes and inodes, or `None` outside a simulation.
+/// Returns the free space of the simulated disk, or `None` outside a simulation. The same number is used as the free bytes and as the free
+/// inodes.
 pub fn simulated_free_space() -> Option<u64> {
     simulated().then(|| if FULL.get() { 0 } else { u64::MAX })
 }

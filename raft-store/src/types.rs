@@ -234,7 +234,8 @@ pub struct TxnRequest {
     pub compare: Vec<Compare>,
     pub success: Vec<RequestOp>,
     pub failure: Vec<RequestOp>,
-    /// An optional fence that is checked before the comparisons. Only the fence of the outermost transaction counts.
+    /// An optional fencing condition, which makes the transaction take effect only while its writer is still the leader. It is checked
+    /// before the comparisons. In nested transactions, only the fence of the outermost one counts.
     pub fence: Option<Fence>,
 }
 
@@ -261,9 +262,9 @@ pub struct Fence(pub(crate) FenceKind);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FenceKind {
-    /// The write must enter the log in this Raft term.
+    /// The fence holds only if the write is appended to the Raft log in this term. Otherwise the write has no effect.
     Term(u64),
-    /// This key must exist with this create revision.
+    /// The condition that `key` exists and was created at `create_revision`. A request with this fence fails otherwise.
     Key { key: Bytes, create_revision: i64 },
 }
 
@@ -273,7 +274,8 @@ impl Fence {
         Self(FenceKind::Term(term))
     }
 
-    /// Returns a fence that holds while `key` exists with this create revision.
+    /// Returns a write condition that holds as long as `key` exists with this create revision. A write with such a fence has no effect once
+    /// the key has been deleted or recreated.
     pub fn key(key: impl Into<Bytes>, create_revision: i64) -> Self {
         Self(FenceKind::Key {
             key: key.into(),

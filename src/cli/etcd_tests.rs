@@ -69,7 +69,7 @@ fn etcd_flags_are_parsed_with_the_syntax_of_the_go_flag_package() {
 }
 
 #[test]
-fn etcd_only_flags_are_reported_or_refused() {
+fn flags_that_only_etcd_supports_are_reported_as_ignored_or_rejected() {
     let (line, reported) = parse_line(
         &[
             "--snapshot-count=10000",
@@ -148,7 +148,7 @@ fn environment_variables_apply_only_where_no_flag_is_given() {
 }
 
 #[test]
-fn etcd_config_file_overrides_everything_and_xebec_config_file_has_lowest_priority() {
+fn etcds_config_file_flag_overrides_all_settings_and_xebecs_config_flag_has_lowest_priority() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let file = path.display().to_string();
@@ -207,7 +207,7 @@ fn etcd_config_file_overrides_everything_and_xebec_config_file_has_lowest_priori
 }
 
 #[test]
-fn no_store_flag_is_also_listed_as_an_unused_etcd_flag() {
+fn flags_that_xebec_store_implements_are_not_in_the_table_of_unused_etcd_flags() {
     let command = crate::cli::Cli::command();
     let store = command.find_subcommand("store").unwrap();
     let names = |argument: &Arg| {
@@ -224,7 +224,7 @@ fn no_store_flag_is_also_listed_as_an_unused_etcd_flag() {
 }
 
 #[test]
-fn known_flags_distinguish_switches_from_flags_with_values() {
+fn known_flags_record_whether_a_flag_is_boolean_or_takes_a_value() {
     let known = known();
     let check = |name: &str, main: &str, takes, is_time| {
         let flag = known.find(name).expect(name);

@@ -1,6 +1,7 @@
-//! Describes a role's flags to the translator of k3s' settings.
+//! Describes the flags of a role, such as `xebec server` or `xebec agent`, to the code that translates k3s' settings into Xebec's flags.
 //!
-//! It also finds all invalid values of a command line at once, whereas clap and the kubelet's settings each stop at their first.
+//! This module also finds all invalid values of a command line at once, whereas clap and the parser of the kubelet's settings each stop at
+//! the first invalid value.
 
 #[cfg(test)]
 mod frequent;
@@ -27,7 +28,8 @@ const RANGES: [&str; 5] = [
     "service-node-port-range",
 ];
 
-/// Describes the flags of `xebec server`, `agent` or `witness` to the translator of k3s' settings.
+/// Returns a description of the flags of the subcommand `name`, which is `server`, `agent` or `witness`. It is needed to translate k3s
+/// settings into those flags.
 pub fn role(name: &str) -> Role {
     let command = subcommand(name);
     Role {

@@ -1,4 +1,5 @@
-//! `xebec check`: passes a role's flags to the preflight checks, together with the errors that a start would report about them.
+//! `xebec check`: runs the preflight checks for a machine's role (server, agent or witness). It passes them the role's flags, and the
+//! errors that starting with those flags would report.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -74,7 +75,8 @@ fn addons(role: &Role) -> Option<Vec<PreflightFailure>> {
     })))
 }
 
-/// Returns the flag, address and port of each TCP listener that the role opens.
+/// Returns the TCP listeners that a machine opens in the given role (server, agent or witness). Each has its address, its port and the flag
+/// that sets the port.
 fn listeners(role: &Role) -> Vec<Listener> {
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let mut ports = Vec::new();

@@ -1,4 +1,5 @@
-//! `xebec cluster`: restore, reset and rejoin, each as one command on a master.
+//! Implements the disaster recovery commands `xebec cluster restore`, `reset` and `rejoin`. Each is run on a master, and carries out its
+//! whole procedure.
 
 mod diff;
 mod newer;

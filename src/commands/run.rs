@@ -182,7 +182,8 @@ async fn create_node(args: &RunArgs, api_port: u16) -> Result<(RealNode, TcpList
     RealNode::create(api_port, &args.image_archive, &flags, slirp).await
 }
 
-/// Runs one of the two helper processes of the real test node: its supervisor or its init process.
+/// Runs one of the two helper processes of a test cluster's node that runs real containers: either the node's supervisor or its init
+/// process.
 pub fn test_node(args: &TestNodeArgs) -> Result<()> {
     logging::init(&LogArgs {
         log_level: "error".into(),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cli::secrets_encrypt::{SecretsEncryptArgs, SecretsEncryptCommand};
 
 const PATH: &str = "/xebec/secrets-encryption";
-/// The name under which unencrypted values are counted.
+/// The provider name under which the encryption status counts the stored values that are not encrypted.
 const PLAIN: &str = "identity";
 
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {

@@ -236,7 +236,7 @@ async fn serve(
     }
 }
 
-/// A running member of the store, and the resources that belong to it.
+/// The master's running store member, together with the certificates and cluster settings that it was opened with.
 struct Opened {
     store: Store,
     pki: Pki,
@@ -274,7 +274,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
     })
 }
 
-/// The components that run on top of the store.
+/// The running parts of a server other than its store: the control plane, the agent and the background tasks.
 struct Running {
     control_plane: ControlPlane,
     agent: Option<JoinHandle<()>>,

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initial_cluster_is_parsed_and_sizes_are_printed_as_by_etcdutl() {
+    fn initial_cluster_flag_parsing_and_byte_size_formatting_both_match_etcdutl() {
         let parsed = parse_cluster("a=http://x:1,b=http://y:1,a=http://x:2").expect("it is valid");
         assert_eq!(parsed["a"], ["http://x:1", "http://x:2"]);
         assert_eq!(parsed["b"], ["http://y:1"]);

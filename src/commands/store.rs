@@ -280,7 +280,7 @@ mod tests {
     use super::Listener;
 
     #[test]
-    fn client_urls_follow_etcds_rules() {
+    fn client_urls_are_accepted_only_with_an_http_or_https_scheme() {
         let check = |url: &str, expect: Option<(&str, bool)>| {
             let found = Listener::parse(url)
                 .ok()

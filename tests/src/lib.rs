@@ -1,6 +1,7 @@
-//! Shared code of the whole-system tests: all of the testbed, and the clients, servers and manifests that tests of several subjects use.
+//! Shared code of the whole-system tests. It re-exports the whole `testbed` crate, and adds the clients, servers and manifests that tests
+//! in several areas use.
 //!
-//! It knows only the binary and public APIs.
+//! It uses the product only through the `xebec` binary and its public APIs.
 
 mod certificates;
 mod firewall;

@@ -1,4 +1,4 @@
-//! The commands in the `sh` blocks of the manual's pages, for tests that follow them.
+//! Extracts the commands from the `sh` code blocks of the manual's pages, for tests that run these commands.
 
 use std::collections::BTreeSet;
 
@@ -59,8 +59,9 @@ pub fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
     block.with_context(|| format!("{page} has no block {number} under {heading:?}"))
 }
 
-/// Fails unless a test has run every command on `pages`, so that whoever adds a command must test it. Procedures are checked by
-/// [`no_procedure_left_out`], and the witness by [`no_witness_command_left_out`].
+/// Fails unless every shell command on the manual's `pages` is in `run`, the set of commands that tests have run. Whoever adds a command to
+/// the manual must therefore test it. Two kinds of sections are skipped here: those that need an installed service are checked by
+/// [`no_procedure_left_out`], and those about the witness by [`no_witness_command_left_out`].
 pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
     for &page in pages {
         let is_meant = |heading: &str| {

@@ -13,7 +13,7 @@ const THINGS: Kind = Kind {
     path: "/apis/bench.example.com/v1/namespaces/bench/things",
     object: thing,
 };
-/// The number of rounds. The two kinds are measured alternately, because a machine's speed varies over time.
+/// The number of benchmark rounds. Custom resources and ConfigMaps are measured alternately, because a machine's speed varies over time.
 const ROUNDS: usize = 4;
 const LISTS: usize = 25;
 const NOTHING: (f64, f64) = (0.0, 0.0);

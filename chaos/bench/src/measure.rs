@@ -67,7 +67,8 @@ impl Row {
     }
 }
 
-/// Runs `operation` for each number below `operations`, spread over `workers` that share the connections.
+/// Calls `operation` once for each number in `0..operations`, from `workers` concurrent tasks that share the connections. Returns a
+/// histogram of the latencies in microseconds.
 pub async fn run_all<F, Fut>(
     connections: &[Connection],
     workers: usize,

@@ -10,7 +10,7 @@ use super::measure::Row;
 
 const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Returns a copy of the setting whose connections accept only protobuf.
+/// Returns a copy of the benchmark setup `json` whose connections ask for protobuf responses only.
 pub fn setting(json: &Setting) -> Setting {
     let connections = json.connections.iter();
     Setting {

@@ -39,7 +39,7 @@ pub enum Record<'a> {
     },
     /// Kind 8: a sync has started. Syncs are numbered from 1 in each process.
     SyncBegins { inode: u64, number: u64 },
-    /// Kind 9: the sync with this number has succeeded.
+    /// The record of kind 9: the sync of the file `inode` has succeeded. `number` identifies that sync call in the trace.
     SyncEnds { inode: u64, number: u64 },
 }
 

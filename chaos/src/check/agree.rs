@@ -1,4 +1,5 @@
-//! Checks that, at the end of a run, all members are present and agree on their hash and history.
+//! Checks that, at the end of a run, all store members have come back, and that they have the same hash of their data and the same history
+//! of events.
 
 use super::Findings;
 use crate::history::History;

@@ -135,7 +135,7 @@ mod tests {
     use crate::history::Space;
 
     #[test]
-    fn list_reads_must_be_prefixes_and_acknowledged_appends_must_persist() {
+    fn reads_of_a_list_must_be_prefixes_of_its_final_value_and_acknowledged_appends_must_persist() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::of(Space::List).put("a", "1", 2).event("a", "1", 2);

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn evictions_must_follow_the_ranking_and_may_stop_early_only_after_an_oom_kill() {
+    fn checker_requires_evictions_in_ranked_order_and_allows_fewer_only_after_an_oom_kill() {
         let names = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         for (evicted, was_oom_killed, harmed, failure, want) in [
             ("low hog", false, "", None, ""),

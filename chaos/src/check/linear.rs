@@ -1,7 +1,8 @@
-//! Checks the linearizability of registers, pairs and lists. Each object is searched separately.
+//! Checks the linearizability of the operations on three kinds of test objects: single keys (registers), pairs of keys that are written
+//! together, and keys that hold a list of appended numbers. Each object's history is checked separately.
 //!
-//! Values are unique, so an unanswered write whose value was never read can be left out: it cannot be distinguished from a write that never
-//! happened. An unanswered write whose value was read took effect before that read returned.
+//! Written values are unique, so an unanswered write whose value was never read can be left out: it cannot be distinguished from a write
+//! that never happened. An unanswered write whose value was read took effect before that read returned.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -61,7 +62,8 @@ impl Values {
     }
 }
 
-/// Converts operations to search steps, and returns the steps with the index of each step's operation.
+/// Converts the recorded operations on one object to the steps for which the linearizability check searches a valid order. Returns the
+/// steps, and for each step the index of the operation that it came from.
 fn steps(operations: &[&Operation]) -> (Vec<Step>, Vec<usize>) {
     let mut values = Values::default();
     let mut all: Vec<Step> = operations
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn compare_and_swap_conditions_must_fit_the_linear_order() {
+    fn checker_rejects_compare_and_swap_results_that_no_linearization_explains() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
         check(

@@ -39,7 +39,7 @@ mod tests {
     use crate::history::{Recovery, Symptom};
 
     #[test]
-    fn late_recovery_or_detection_is_a_violation() {
+    fn checker_reports_a_fault_that_the_cluster_detected_or_recovered_from_too_late() {
         let (at, seconds) = (Duration::ZERO, Duration::from_secs);
         let healthy = Noticed::Not {
             health: "ok".into(),

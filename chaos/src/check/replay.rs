@@ -95,7 +95,8 @@ fn written(operation: &Operation, revision: i64, states: &States, findings: &mut
     }
 }
 
-/// Checks that each put in the history was requested by exactly one call. Values are unique, so the value identifies the call.
+/// Checks that each put in the store's event history was requested by a client call that was not rejected, and that no call took effect
+/// twice. Written values are unique, so the value identifies the call.
 fn asked_for(history: &History, findings: &mut Findings) {
     let mut calls: HashMap<(Key, &str), &Operation> = HashMap::new();
     for operation in &history.operations {

@@ -48,7 +48,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn revisions_do_not_go_backwards() {
+    fn revision_check_reports_a_response_older_than_one_that_arrived_before_its_call_began() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         check(
             &Story::new()

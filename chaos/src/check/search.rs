@@ -54,7 +54,8 @@ impl Step {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Linearizability {
     Linearizable,
-    /// No order explains the responses. Holds the step at which the longest valid order ended.
+    /// No sequential order of the operations explains their responses. The value is the index of the operation at which the longest valid
+    /// order ended.
     Violation(usize),
     /// The search reached its limit before it found a valid order of the operations.
     Undecided,
@@ -63,7 +64,8 @@ pub enum Linearizability {
 /// Calls and returns in chronological order, as a linked list, so that the search can remove a linearized call and reinsert it when it
 /// backtracks.
 struct Timeline {
-    /// For each entry, the index of its step, and whether the entry is the step's return.
+    /// The starts and returns of the client calls, in chronological order. Each entry holds the index of its call (a [`Step`]), and a flag
+    /// that is true for the call's return and false for its start.
     entries: Vec<(usize, bool)>,
     /// For each step (one client call), the index in `entries` of its return, or `None` if the call has no return.
     returns: Vec<Option<usize>>,

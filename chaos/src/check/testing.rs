@@ -42,8 +42,8 @@ impl Story {
         }
     }
 
-    /// Returns the test key that the letter `name` stands for. A lower-case letter and its capital are two keys of the same object, with
-    /// the slot numbers 0 and 1.
+    /// Returns the test key that the letter `name` stands for. A test object can consist of two keys: a lower-case letter names an object's
+    /// first key, and the same letter in upper case names its second key.
     pub fn key(&self, name: &str) -> Key {
         let letter = name.as_bytes()[0];
         let slot = u8::from(letter.is_ascii_uppercase());
@@ -143,7 +143,8 @@ impl Story {
         story
     }
 
-    /// Adds a write that is conditional on another key's create revision.
+    /// Adds a transaction to the test history that sets `key` to `to` if another key has a certain create revision. `by` holds that other
+    /// key and its expected create revision. `succeeded` and `revision` are the transaction's recorded result.
     pub fn fenced(
         self,
         key: &str,

@@ -111,8 +111,8 @@ mod tests {
     use super::check;
     use crate::history::{Mark, Response, Session};
 
-    /// Builds a history with one watch session. Each message lists indexes of events, and `progress` adds a progress notification for that
-    /// revision after them.
+    /// Builds a test history with four fixed events and one watch session. Each item of `messages` is one watch response, given as the
+    /// indexes of the events that it delivers. If `progress` is set, a progress notification for that revision follows these responses.
     fn told(
         messages: &[&[usize]],
         progress: Option<i64>,

@@ -31,7 +31,8 @@ const FLAGS: [&str; 8] = [
 ];
 
 impl Cluster {
-    /// Returns the host number of the node with capped resources. It is the number after that of the clients' host.
+    /// Returns the number of the test network's host that runs the node with capped resources. It is one higher than the number of the host
+    /// that runs the test's clients.
     fn capped_host(&self) -> usize {
         self.agent_host(self.agents.len() + 1)
     }

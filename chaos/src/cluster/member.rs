@@ -18,7 +18,7 @@ pub struct Member {
     pub arguments: Vec<String>,
     /// Additional environment variables for the member's program.
     pub environment: Vec<(String, String)>,
-    /// Whether the member runs the newer program, if there is one.
+    /// Whether the member has been upgraded to the newer Xebec binary, in a run that has one.
     pub upgraded: bool,
     process: Option<Process>,
 }

@@ -17,7 +17,8 @@ use crate::history::{History, Nanos};
 use crate::load::{self, Pace, Shared};
 use crate::run::end;
 
-/// The load during failovers: high enough that a write is always in flight, and low enough that the checkers can still search the history.
+/// The client load during failover tests. It is high enough that a write is always in flight, and low enough that the consistency checkers
+/// can still verify the recorded history of requests.
 const PACE: Pace = Pace {
     clients: 16,
     rate: 600.0,

@@ -24,7 +24,7 @@ const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
 /// The possible clock offsets in a cluster with nodes, in seconds. They are as large as on a machine without a clock battery, and reach
 /// past the expiry of certificates.
 pub const LARGE_CLOCK_STEPS: [i64; 5] = [-400 * 86_400, -3600, 60, 3600, 400 * 86_400];
-/// The number of steps after which a cluster with nodes must show that it recovers.
+/// The maximum number of fault injection steps that run before the test checks that a cluster with nodes recovers.
 const STEPS_BETWEEN_RECOVERIES: usize = 4;
 /// The interval between two state changes of a flapping link.
 pub const FLAP_EVERY: Duration = Duration::from_millis(700);

@@ -23,8 +23,8 @@ const INTERFACE: &str = "--network-interface=eth1";
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const SETUP_LIMIT: Duration = Duration::from_secs(120);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the load balancer's address must be served without interruption, after a fault during which it must stay on its node. This is
-/// longer than another node would need to notice the fault and take the address over from a less suitable holder.
+/// How long the load balancer's address must be served without interruption, in tests of faults that must not move the address to another
+/// node. It is longer than another node would need to notice the fault and take the address over, so an unwanted move would be seen.
 const WITHOUT_MASTERS: Duration = Duration::from_secs(40);
 
 impl Kind {
@@ -37,7 +37,8 @@ impl Kind {
     }
 }
 
-/// Injects a partial failure, records what a client sees, and reverts the failure.
+/// Injects a fault that leaves a part of the cluster healthy, records what a client of a load balancer address sees meanwhile, and then
+/// reverts the fault.
 pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure> {
     ensure!(cluster.agents.len() > 1, "{kind} needs two nodes");
     if kind.needs_cable() {
@@ -103,7 +104,8 @@ async fn harm(cluster: &mut Cluster, kind: Kind, victim: usize, healthy: usize) 
     Ok(())
 }
 
-/// Restarts the first two nodes with a direct cable for their pods' traffic, or without it.
+/// Restarts the first two nodes. If `is_plugged` is true, they are first connected by a direct link (a veth pair) that carries their pods'
+/// traffic. Otherwise that link is removed.
 async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
     let hosts = [0, 1].map(|node| cluster.agent_host(node));
     for agent in &mut cluster.agents[..2] {
@@ -166,7 +168,8 @@ async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
     .await
 }
 
-/// Sends requests to the load balancer's address until they succeed steadily, or until the deadline for that has passed.
+/// Sends requests to the load balancer's address until they have succeeded without a failure for long enough, or until they still fail
+/// after `SERVING_LIMIT`. Returns one sample for each request.
 async fn watch(cluster: &Cluster, healthy: usize, must_stay: bool) -> Vec<Sample> {
     let (struck, mut failed, mut samples) = (Instant::now(), Duration::ZERO, Vec::new());
     loop {

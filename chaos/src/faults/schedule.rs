@@ -68,8 +68,8 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     steps
 }
 
-/// Returns whether this kind of fault needs the other members to work, so that injecting another fault at the same time would only make it
-/// fail.
+/// Returns whether this kind of fault must be injected alone. Such a fault depends on the other members being healthy, so a second fault at
+/// the same time would only make it fail.
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,

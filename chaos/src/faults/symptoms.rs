@@ -21,7 +21,7 @@ const AGENT_HEALTH: &str = "http://127.0.0.1:10248/healthz";
 /// The expected symptoms of a fault: the machines that can detect it, the health checks that should fail, and the state before the fault.
 pub struct Expected {
     kind: Kind,
-    /// The health checks of which one must fail.
+    /// The names of the health checks that can detect the fault. At least one of them must fail.
     checks: &'static [&'static str],
     hosts: Vec<usize>,
     /// The items that the fault will remove from the node, such as processes or routes, as [`state`] listed them before the fault. `None`

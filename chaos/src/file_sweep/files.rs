@@ -19,7 +19,8 @@ pub enum Fault {
 impl Fault {
     pub const ALL: [Fault; 4] = [Fault::Remove, Fault::Truncate, Fault::Revert, Fault::Flip];
 
-    /// Returns whether this fault would change `file`. `older` may be an earlier version of the file.
+    /// Returns whether injecting this fault would change `file`. `older` is the path of an earlier version of the file, to which
+    /// `Fault::Revert` would revert it, and need not exist.
     pub fn changes(self, file: &Path, older: &Path) -> Result<bool> {
         Ok(match self {
             Fault::Remove => true,
@@ -45,7 +46,8 @@ impl Fault {
     }
 }
 
-/// The files below `folder`, relative to it and sorted, without those that only reserve space.
+/// Returns the paths of the files below `folder`, relative to it and sorted. Placeholder files that only reserve disk space or inodes are
+/// left out.
 pub fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {

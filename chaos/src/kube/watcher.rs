@@ -1,4 +1,5 @@
-//! Watchers of the registers. Each watches one master, and resumes on another master from its last revision.
+//! Clients that watch the ConfigMaps which the workload reads and writes. Each client watches through one master at a time. When it
+//! switches to another master, it resumes from the last revision that it has seen.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::masters::Masters;
 use super::objects::{PATH, event, revision};
 use crate::history::{Mark, Response, Session, Space};
 
-/// The idle time after which a watcher leaves its master, which may be partitioned.
+/// How long a watch may deliver nothing before the watcher disconnects from its master, which may be partitioned.
 const SILENCE: Duration = Duration::from_secs(4);
 /// The mean number of events after which a watcher switches masters without a failure.
 const LEAVE_EVERY: u64 = 400;

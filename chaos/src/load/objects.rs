@@ -14,11 +14,13 @@ use crate::history::{By, Condition, Key, Seen, Space, Transaction, Value};
 const REGISTERS: usize = 6;
 const LISTS: usize = 3;
 const PAIRS: usize = 3;
-/// The number of calls after which an object is replaced by a new one.
+/// The number of calls after which the workload stops using one of its test objects (a key, a list or a pair of keys), and continues with a
+/// new one.
 const CALLS_PER_OBJECT: u32 = 150;
 
-/// The call counters of the slots in which the clients' registers, lists and pairs are used. Each slot holds one object at a time, and its
-/// counter determines which: the object is replaced after a fixed number of calls.
+/// The counters that determine which test objects (registers, lists and pairs of keys) the clients currently use. A fixed number of objects
+/// of each kind is in use at a time. Each counter counts the calls for one of these positions, and after a fixed number of calls a new
+/// object replaces the one in that position.
 #[derive(Default)]
 pub struct Objects {
     registers: [Cell<u32>; REGISTERS],
@@ -26,7 +28,8 @@ pub struct Objects {
     pairs: [Cell<u32>; PAIRS],
 }
 
-/// Counts a call for `slot`, and returns the number of the object that is currently in use there.
+/// Increments the call counter `slots[slot]`, and returns the number of the test object that this call should use. Each slot uses one
+/// object for `CALLS_PER_OBJECT` calls, and then moves on to a new object.
 fn number(slots: &[Cell<u32>], slot: usize) -> u32 {
     let calls = slots[slot].get();
     slots[slot].set(calls + 1);

@@ -19,7 +19,8 @@ const SILENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
 /// The mean number of messages after which a watcher switches members without a failure.
 const LEAVE_EVERY: u64 = 2000;
-/// The maximum number of revisions that a watcher goes back when it resumes.
+/// The maximum number of revisions by which a watcher deliberately goes back when it resumes its watch on another member, so that it
+/// receives those events again.
 const MAX_REWIND: u64 = 500;
 /// The timeout for opening a watch.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);

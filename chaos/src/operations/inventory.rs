@@ -9,7 +9,8 @@ use serde_json::Value as Json;
 use super::{Procedure, application, list};
 use crate::cluster::Cluster;
 
-/// The collections that the inventory lists. They include the cluster's settings, which are in the ConfigMap `kube-system/xebec-config`.
+/// The API paths of the collections that the chaos test lists to take an inventory of the cluster's objects. The ConfigMaps among them
+/// include `kube-system/xebec-config`, which holds the cluster's settings.
 const LISTS: &[&str] = &[
     "/api/v1/namespaces",
     "/api/v1/nodes",
@@ -52,7 +53,8 @@ const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config", "/xebec-mast
 
 type Fields = BTreeMap<&'static str, Json>;
 
-/// The fields of each object, by `RESOURCE/NAMESPACE/NAME`.
+/// A record of the cluster's objects, for detecting changes that an operator procedure has caused. It maps `RESOURCE/NAMESPACE/NAME` to the
+/// object's recorded fields.
 pub struct Inventory(BTreeMap<String, Fields>);
 
 impl Inventory {
@@ -84,7 +86,8 @@ impl Inventory {
         self.0.len()
     }
 
-    /// Fails with each difference from `self` that the procedure does not explain.
+    /// Compares this inventory of the cluster with the inventory `after`, which was taken after the operator's `procedure`. Fails with a
+    /// list of all differences that the procedure is not expected to cause.
     pub fn check(&self, after: &Self, procedure: Procedure) -> Result<()> {
         let mut wrong = Vec::new();
         for name in self.0.keys().chain(after.0.keys()).collect::<BTreeSet<_>>() {
@@ -135,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inventory_accepts_only_the_changes_that_a_procedure_declares() {
+    fn object_comparison_accepts_only_the_changes_that_the_operator_procedure_declares() {
         let (settings, ca) = (
             "configmaps/kube-system/xebec-config",
             "configmaps/shop/kube-root-ca.crt",

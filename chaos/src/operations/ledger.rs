@@ -1,4 +1,4 @@
-//! Tracks which numbered writes must exist, and which ones a restore must have removed. It does no I/O.
+//! Tracks which of a client's numbered writes must exist in the cluster, and which ones a restore must have removed. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ pub struct Ledger {
     exists: BTreeMap<u64, bool>,
     /// The number of the last write that was sent.
     last: u64,
-    /// The number of the last write that may have been acknowledged by a cluster that has since been replaced.
+    /// The sequence number of the last write that was sent before the cluster was last restored from a backup. Acknowledgements of writes
+    /// up to this number are ignored, because they may come from the cluster that the restore replaced.
     replaced_up_to: u64,
 }
 
@@ -20,13 +21,13 @@ pub struct Ledger {
 pub struct Checkpoint {
     /// The ledger of writes as it was just before this checkpoint of the cluster was saved.
     pub before: Ledger,
-    /// The number of the last write that had been sent when saving the state finished. It is `None` if the saved state keeps receiving the
-    /// cluster's later writes.
+    /// The number of the last write that the backup may contain, which is the last write that had been sent when the backup finished. It is
+    /// `None` if the backup keeps receiving the cluster's later writes.
     pub last_possible: Option<u64>,
 }
 
 impl Ledger {
-    /// Returns the number of the next write.
+    /// Records that the client sends another write, and returns the sequence number of that write.
     pub fn send(&mut self) -> u64 {
         self.last += 1;
         self.last

@@ -9,8 +9,8 @@ use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
 use crate::cluster::Api;
 
-/// The minimum number of client writes to wait for while a test copy of the cluster runs beside the original. These writes take longer than
-/// electing the holder of a virtual IP address.
+/// The minimum number of client writes to wait for while a restored copy of the cluster runs beside the original. This many writes take
+/// longer than an election of the holder of a virtual IP address.
 const WRITES_BESIDE_A_COPY: u64 = 15;
 
 impl Operator {
@@ -61,7 +61,8 @@ impl Operator {
         self.cluster.xebec(master, &arguments).await.map(drop)
     }
 
-    /// Finishes a rotation, retrying the command, which is rejected until all masters have applied the first step.
+    /// Runs `xebec certificate {rotation} --finish` on `master`, to finish the rotation of a CA or key. It retries, because the command is
+    /// rejected until all masters have applied the first step of the rotation.
     async fn finish(&self, master: usize, rotation: &str) -> Result<()> {
         let line = format!("certificate {rotation} --finish");
         until(SETTLE_LIMIT, async || self.xebec(master, &line).await).await
@@ -170,7 +171,8 @@ impl Operator {
         cluster.rejoin_all(master).await
     }
 
-    /// Kills all members, and notes in the ledger that the last writes may be missing on the member from which the cluster is recovered.
+    /// Kills all members of the store. It also notes in the test's record of expected writes that the last writes may be lost, because the
+    /// member from which the cluster is recovered may not have received them.
     async fn lose_all_members(&mut self) -> Result<()> {
         let before = self.writer.ledger().clone();
         self.await_writes(5).await?;

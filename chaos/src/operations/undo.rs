@@ -62,7 +62,8 @@ impl Operator {
     }
 }
 
-/// Returns the state that an undo must preserve. Fails unless exactly one pod is running.
+/// Reads the test's objects, and returns the UID, `spec` and `data` of each, which an undo must preserve. Fails unless the test's namespace
+/// has exactly one pod, and that pod is running.
 async fn read_running(api: &mut Api) -> Result<Json> {
     let pods = list(api, "/api/v1/namespaces/mistake/pods").await?;
     ensure!(

@@ -83,7 +83,8 @@ async fn write(state: Rc<State>) {
     }
 }
 
-/// Returns the numbers of the writes that a master has stored.
+/// Lists the numbered Secrets that the test's writer has created, through `api`, and returns their numbers. Fails if one of the Secrets has
+/// the wrong value.
 pub async fn stored(api: &mut Api) -> Result<BTreeSet<u64>> {
     let mut numbers = BTreeSet::new();
     for secret in list(api, SECRETS).await? {

@@ -71,7 +71,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Applies the next trace record to the model.
+    /// Applies the next recorded file operation of the disk trace to this model of the disk.
     pub fn take(&mut self, record: &Record) -> Result<()> {
         self.taken += 1;
         match record {

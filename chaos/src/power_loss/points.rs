@@ -11,13 +11,13 @@ use super::record::Traced;
 /// One simulated power loss.
 #[derive(Clone, Copy, Debug)]
 pub struct Point {
-    /// The number of trace records before the power loss.
+    /// The position of the simulated power loss in the trace of file system calls, as the number of recorded calls that precede it.
     pub records: usize,
     pub kept: Kept,
 }
 
-/// Chooses `count` power loss points in ascending order, none before the record `first`. Half of them are at or soon after a record that
-/// creates, renames or removes a file or directory.
+/// Chooses `count` positions in a trace of disk operations at which to simulate a power loss. They are in ascending order, and none is
+/// before the index `first`. Half of them are at or soon after an operation that creates, renames or removes a file or directory.
 pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Random) -> Vec<Point> {
     let names: Vec<usize> = (first..records.len())
         .filter(|at| records[*at].record.is_of_names())
@@ -39,7 +39,7 @@ pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Rando
         .collect()
 }
 
-/// Replays a trace on the disk model, from one power loss to the next.
+/// Replays a recorded trace of file system calls on a simulated disk. It advances from one simulated power loss to the next.
 pub struct Replay<'a> {
     records: &'a [Traced],
     taken: usize,

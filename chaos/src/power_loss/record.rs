@@ -57,7 +57,8 @@ pub enum Record {
 }
 
 impl Record {
-    /// Returns whether the record changes which files exist. Such changes are rare, and hard to get right.
+    /// Returns whether this traced disk operation creates, removes or renames a file or directory. Such operations are rare, and hard to
+    /// make safe against a power loss.
     pub fn is_of_names(&self) -> bool {
         match self {
             // The reserve of inodes is many numbered files that mean nothing.

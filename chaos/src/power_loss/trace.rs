@@ -12,7 +12,8 @@ use super::disk::{Disk, Kept};
 use super::record::{self, Traced};
 use crate::cluster::Member;
 
-/// The name of RocksDB's own log file. The trace misses it, because it is written through a C stream, but nothing reads it.
+/// The name of RocksDB's diagnostic log file. The disk trace does not record writes to it, because it is written through a C `FILE` stream.
+/// That does no harm, because nothing reads the file.
 const NOT_RECORDED: &str = "LOG";
 
 /// The settings of the disk-trace library for one member.

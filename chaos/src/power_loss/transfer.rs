@@ -57,8 +57,8 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     store.cluster.stop().await
 }
 
-/// Returns how many trace records it takes until the member's identity is durable on disk. If power were lost before that point, the other
-/// members would have to forget that they have met this member.
+/// Returns the number of records, from the start of the disk trace, after which the member's identity is durable on disk. A member that
+/// lost power before that point could only rejoin if the other members forgot that they have met it.
 fn named(records: &[Traced]) -> Option<usize> {
     let mut records = records.iter().enumerate();
     let folder = records.find_map(|(_, traced)| match &traced.record {

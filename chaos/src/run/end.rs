@@ -1,4 +1,5 @@
-//! The end of a run: clients stop, watchers catch up, and every member is asked for its hash and its history.
+//! Ends a chaos test run. It stops the clients, lets the watchers catch up, and asks every store member for the hash of its data and for
+//! its history of changes.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
@@ -75,7 +76,8 @@ pub async fn collect(
     })
 }
 
-/// Fills in each member's hash and history digest, and returns the history of the first member that provides one.
+/// Queries each store member at the end of a run, and records in `members` its state hash and a digest of its watch events. Returns the
+/// watch events of the first member that reports any.
 async fn ask_members(members: &mut [MemberEnd], urls: &[String], last: i64) -> Vec<Event> {
     let mut events = Vec::new();
     for (member, url) in members.iter_mut().zip(urls) {
@@ -137,7 +139,8 @@ async fn await_leases(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// Fetches a member's hash and history up to the revision `last`.
+/// Fetches from the member at `url` the hash of its keys at the revision `last`, and all its watch events up to that revision. Returns the
+/// hash with the revision that it covers, and the events.
 async fn told(url: &str, last: i64) -> Result<((u32, i64), Vec<Event>)> {
     let request = pb::HashKvRequest { revision: last };
     let hash: pb::HashKvResponse = ask(url, "Maintenance/HashKV", &request).await?;

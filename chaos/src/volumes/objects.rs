@@ -89,8 +89,8 @@ pub fn databases(nodes: usize) -> (String, usize) {
     ("app in (near,far)".to_owned(), 2 * nodes)
 }
 
-/// Creates the databases whose volumes stay on their nodes, those whose volumes follow their pods, and the scratch Deployment with zero
-/// replicas.
+/// Creates the workloads of the volume test. One StatefulSet has volumes that stay on their nodes, and another has CSI volumes that follow
+/// their pods to other nodes. It also creates the Deployment `SCRATCH`, with zero replicas.
 pub async fn create(api: &mut Api, journal: &Path, host: &Path, nodes: usize) -> Result<()> {
     let near = stateful_set("near", journal, host, nodes, None);
     let far = stateful_set("far", journal, host, nodes, Some(driver::CLASS));

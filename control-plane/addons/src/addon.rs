@@ -25,14 +25,16 @@ pub struct Addon {
     /// Whether the manifest file has disappeared from the manifests folder of the last master that had it, perhaps by accident. The stored
     /// copy is then kept, but not applied. If the whole folder or the master has disappeared instead, the stored copy is still applied.
     pub withdrawn: bool,
-    /// Objects that may have been applied, and were not pruned since.
+    /// The objects that may have been applied from this add-on's manifest, and that have not been pruned since.
     pub inventory: BTreeSet<ObjectId>,
     /// The objects that no longer belong to the add-on's `inventory` but are not pruned, each with the reason. Only an administrator
     /// deletes them.
     pub held: BTreeSet<(ObjectId, Reason)>,
-    /// The objects that a master saw being removed from the file, until the leader has pruned them.
+    /// The objects that a master saw being removed from the add-on's manifest file. They stay in this set until the leader has deleted them
+    /// from the cluster.
     pub removed: BTreeSet<ObjectId>,
-    /// The cluster id at the time when `removed` was recorded. After a restore the id differs, and `removed` is ignored.
+    /// The store's cluster id at the time when `removed`, the set of objects that await pruning, was recorded. A restore changes the
+    /// cluster id, and `removed` is then ignored.
     pub removed_in: u64,
     /// The resourceVersion of the add-on's Secret, or empty if the Secret does not exist yet.
     #[serde(skip)]
@@ -43,17 +45,18 @@ pub struct Addon {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Source {
-    /// The id of the master's manifests folder.
+    /// The id of the master's manifests folder. It tells whether a file that differs was edited in the same folder, or is another copy on a
+    /// new machine that replaces a lost master.
     folder: String,
-    /// The id that the cluster had when the master last had this manifest file.
+    /// The cluster's id at the time when the master last saw this manifest file in its folder. A restore or reset changes the id.
     cluster_id: u64,
-    /// The digest of the file when it could last be read.
+    /// The digest of the manifest file's content, from the last time that the master could read the file.
     digest: String,
     error: Option<String>,
     skipped: bool,
 }
 
-/// The identity of the master whose manifests folder is being recorded.
+/// The identity of a master that reads its manifests folder and records the state of the files in the cluster.
 pub struct Observer<'a> {
     pub master: &'a str,
     pub folder: &'a str,
@@ -157,13 +160,14 @@ impl Addon {
         self.removed_in == cluster_id && self.removed.contains(id)
     }
 
-    /// Returns whether the manifest file that was in effect has been deleted on its master, while another master that has the file has yet
-    /// to store its own copy.
+    /// Returns whether the add-on is waiting for a master to store its copy of the manifest file in the cluster. That happens when the copy
+    /// that was in effect has been deleted on its master, while another master still has the file.
     pub fn awaits_another_copy(&self) -> bool {
         !self.sources.is_empty() && self.in_effect_on().is_none()
     }
 
-    /// Returns the name of a master whose copy of the file is the one in effect.
+    /// Returns the name of a master whose copy of the add-on's manifest file has the same content as the version that the cluster currently
+    /// applies, if there is such a master.
     fn in_effect_on(&self) -> Option<&str> {
         let found = self
             .sources
@@ -187,7 +191,8 @@ impl Addon {
         self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty()
     }
 
-    /// Returns a message for each problem with the masters' copies of the file.
+    /// Returns a message for each problem with the add-on's manifest file on the masters: no master has it, one cannot read it, or one's
+    /// copy differs from the copy that is applied.
     pub fn problems(&self) -> Vec<String> {
         let is_missing = self.sources.is_empty() && !self.digest.is_empty();
         if is_missing && !self.withdrawn {
@@ -247,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn last_edit_on_any_master_wins_and_the_addon_stays_in_effect_if_its_file_is_missing() {
+    fn latest_manifest_edit_on_any_master_takes_effect_and_a_missing_file_keeps_the_addon() {
         for (steps, in_effect, problems) in [
             ("a1 b-", "1", 0),
             ("a2 b1", "2", 1),
@@ -275,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn addon_record_stabilizes_for_any_contents_of_the_manifest_folders_on_the_masters(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
+        fn addon_record_stops_changing_once_the_manifest_files_on_the_masters_stop_changing(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
             let mut addon = Addon::default();
             let last: BTreeMap<_, _> = steps.iter().map(|step| (&step[..1], step)).collect();
             steps.iter().chain(last.values().copied()).for_each(|step| observe(&mut addon, step));

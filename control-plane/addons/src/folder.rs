@@ -58,8 +58,9 @@ pub type Entries = BTreeMap<String, Entry>;
 #[derive(Clone)]
 pub struct Folder {
     path: PathBuf,
-    /// The id of this master's manifest folder. It tells whether a file that differs was edited in this folder, or is a different copy on a
-    /// new machine that replaces a lost master.
+    /// The id of this master's manifest folder. If a manifest file differs from the version that was recorded for this master, the id tells
+    /// the two possible causes apart: the file was edited in the same folder, or a new machine with its own folder has replaced a lost
+    /// master.
     pub id: String,
     pub files: Entries,
 }
@@ -119,8 +120,8 @@ impl Folder {
     }
 }
 
-/// Lists the folder's files, without hidden entries such as editors' lock files and `.git`. `NAME.skip` is listed as `NAME`, whether that
-/// exists or not.
+/// Lists the manifest files in the folder and its subfolders, without hidden entries such as editors' lock files and `.git`. A marker file
+/// `NAME.skip`, which disables the manifest `NAME`, is listed as `NAME`, whether or not that manifest exists.
 fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {

@@ -14,9 +14,10 @@ use crate::objects::FIELD_MANAGER;
 
 /// The name of the bundled manifest that holds the Gateway API CRDs.
 pub const GATEWAY_CRDS: &str = "--gateway-api-crd";
-/// The file's path below a folder of shared data.
+/// The path of the file with the Gateway API CRDs, relative to a data directory such as `/usr/share`.
 const FILE: &str = "xebec/gateway-api.yaml";
-/// The shared data folders into which the archive, the deb or rpm package, and the node archive install their files.
+/// The shared data folders into which Xebec's distribution formats install their files. In order, they belong to the plain archive, to the
+/// deb or rpm package, and to the node archive, which also contains the programs that a node needs.
 const PACKAGE_FOLDERS: [&str; 3] = ["/usr/local/share", "/usr/share", "/opt/xebec/share"];
 /// The URL of the Gateway API release that the bundled Traefik is built for.
 pub(crate) const RELEASE_URL: &str =
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn gateway_crd_counts_as_taken_over_only_if_another_field_manager_wrote_its_spec() {
+    fn gateway_crd_is_owned_by_someone_else_only_if_another_field_manager_wrote_its_spec() {
         for (manager, field, expected) in [
             (FIELD_MANAGER, "f:spec", false),
             ("kube-apiserver", "f:status", false),

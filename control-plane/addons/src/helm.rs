@@ -1,7 +1,8 @@
-//! k3s' `HelmChart` and `HelmChartConfig`: the leader installs their releases by running the program `helm` (docs/adr/0117).
+//! Support for k3s' `HelmChart` and `HelmChartConfig` objects: the leader installs their Helm releases by running the program `helm`
+//! (docs/adr/0117).
 //!
-//! `inputs` makes Helm's arguments and files from the objects, `program` runs Helm, `release` reads what Helm has stored,
-//! `guard` protects those records, and `chart` decides what one HelmChart needs.
+//! The module `inputs` builds Helm's arguments and files from the objects, and `program` runs Helm. `release` reads the release records
+//! that Helm has stored, and `guard` protects those records from edits by users. `chart` decides what must be done for one HelmChart.
 
 mod chart;
 mod crds;

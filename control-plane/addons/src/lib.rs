@@ -51,7 +51,8 @@ pub type Masters = BTreeSet<String>;
 /// The configuration of the add-on controller on one master.
 pub struct Config {
     pub folder: PathBuf,
-    /// The manifests that flags enable, each with the flag's name including its dashes. They are treated as files of the folder.
+    /// The bundled manifests that command-line flags enable. Each entry holds the flag's name, including its dashes, and the manifest's
+    /// text. They are treated like files in the manifests folder.
     pub bundled: Vec<(&'static str, String)>,
     /// This master's name.
     pub name: String,

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_line_and_quote_no_value() {
+    fn manifest_errors_say_where_the_problem_is_and_never_quote_a_value() {
         for (text, expect) in [
             (format!("{YAML}---\nkey: hunter2: x"), "line 6"),
             (format!("{YAML}{YAML}"), "is a `---` missing"),

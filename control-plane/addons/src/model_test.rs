@@ -54,7 +54,7 @@ struct World {
     cluster: Cluster,
     snapshot: (Txn, Names),
     files: BTreeMap<&'static str, Names>,
-    /// The model: the objects that were applied and still exist.
+    /// The test's model of the expected state: the names of the objects that were applied and that must still exist.
     applied: Names,
     writes: usize,
 }
@@ -183,7 +183,8 @@ impl World {
         self.restart();
     }
 
-    /// Performs a step on `file`, and returns whether it is a step by which an administrator removes objects on purpose.
+    /// Performs one action of the model test, such as a write or a rename, on the manifest `file`. Returns whether it is an action by which
+    /// an administrator removes objects on purpose.
     async fn take(&mut self, step: Step, file: &'static str) -> bool {
         match step {
             Step::Write => self.write_any(file, "\n"),

@@ -77,8 +77,8 @@ impl ObjectId {
         }
     }
 
-    /// Returns whether a manifest's ids include this object. A manifest may omit the namespace `default`, or name a namespace for a
-    /// cluster-scoped kind.
+    /// Returns whether this object is among `written`, the object ids as they are written in a manifest. The comparison allows for a
+    /// manifest that omits the namespace `default`, or that names a namespace for a cluster-scoped kind.
     pub fn is_in(&self, written: &BTreeSet<Self>) -> bool {
         written.iter().any(|other| {
             (&self.name, &self.kind, &self.group) == (&other.name, &other.kind, &other.group)
@@ -158,7 +158,7 @@ pub fn is_managed(live: &Value) -> bool {
     live.annotation(ANNOTATION).is_some() && !live.is_being_deleted()
 }
 
-/// Returns whether a stored object is one of the Gateway API's CRDs that a flag has installed.
+/// Returns whether a stored object is one of the Gateway API CRDs that Xebec has installed because of the flag `--gateway-api-crd`.
 pub fn is_gateway_crd(live: &Value) -> bool {
     live.annotation(ANNOTATION) == Some(GATEWAY_CRDS)
 }

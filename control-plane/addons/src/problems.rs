@@ -19,7 +19,7 @@ const MAX_SHOWN: usize = 5;
 /// Tracks the add-ons' problems, each of which is a file name and a message.
 #[derive(Default)]
 pub struct Problems {
-    /// The problems that were found in the current round.
+    /// The problems that were found in the current round of add-on reconciliation, each as a file name and a message.
     found: BTreeSet<(String, String)>,
     /// For each file with problems, the time since which it has had them.
     since: BTreeMap<String, Instant>,
@@ -36,8 +36,8 @@ impl Problems {
         self.found.iter().any(|(found, _)| found == file)
     }
 
-    /// Ends a round of reconciliation, and reports the problems that have persisted as Events and in the health check. Returns whether
-    /// there are other problems that are still too recent to report.
+    /// Ends a round of reconciliation. Problems that have lasted long enough are reported, both as Events and in the health check `check`.
+    /// Returns whether there are other problems that are still too recent to report.
     pub fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
         let found = std::mem::take(&mut self.found);
         let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);

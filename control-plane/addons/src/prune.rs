@@ -28,7 +28,8 @@ pub enum Pruned {
 /// Prunes the objects that were removed from add-on manifests, during one reconciliation.
 pub struct Pruner<'a> {
     pub api: &'a mut Api,
-    /// The uids of all direct and indirect owners of objects that hold data. They are computed on first use.
+    /// The UIDs of all direct and indirect owners of objects that hold user data, such as namespaces, PersistentVolumes and claims. They
+    /// are computed on first use.
     owners: Option<BTreeSet<String>>,
 }
 
@@ -37,7 +38,8 @@ impl<'a> Pruner<'a> {
         Self { api, owners: None }
     }
 
-    /// Deletes the object if that is safe. `is_confirmed` says whether a master saw the object being removed from its file.
+    /// Deletes an object that is no longer in its add-on's manifest, if that is safe. `is_confirmed` says whether a master saw the object
+    /// being removed from the manifest file; without that, the object is kept.
     pub async fn prune(&mut self, id: &ObjectId, is_confirmed: bool) -> Result<Pruned, Status> {
         let Some((path, live)) = self
             .api
@@ -86,8 +88,8 @@ impl<'a> Pruner<'a> {
         Ok(self.owners.insert(owners).contains(object.uid()))
     }
 
-    /// Returns the uids of all direct and indirect owners of objects that hold data. It follows ownerReferences upwards, where the garbage
-    /// collector follows them downwards.
+    /// Returns the uids of all direct and indirect owners of objects that hold data, such as PersistentVolumeClaims. Deleting such an owner
+    /// would make the garbage collector delete the data. The owners are found by following ownerReferences upwards from those objects.
     async fn owners_of_data(&mut self) -> Result<BTreeSet<String>, Status> {
         let (mut open, mut found) = (Vec::new(), BTreeSet::new());
         for (group, kind) in DATA.into_iter().chain([("apiextensions.k8s.io", CRD)]) {
@@ -124,8 +126,8 @@ impl<'a> Pruner<'a> {
     }
 }
 
-/// Returns whether the object is a StatefulSet whose claims are deleted with it. Its controller may add the claims' ownerReferences at any
-/// moment.
+/// Returns whether the object is a StatefulSet whose PersistentVolumeClaims are deleted with it. This is read from its retention policy,
+/// because the StatefulSet controller may add the ownerReferences to the claims at any moment.
 fn deletes_its_claims(object: &Value) -> bool {
     object.text(&[
         "spec",

@@ -13,7 +13,8 @@ pub enum Reason {
     HoldsData,
     OwnsData,
     Finalizer,
-    /// The object's file may be missing or incomplete by accident. Unknown reasons from later versions are also read as this variant.
+    /// The object is not pruned because its manifest file may be missing or incomplete by accident. Unknown reasons that later Xebec
+    /// versions have written are also read as this variant.
     #[serde(other)]
     Unconfirmed,
 }

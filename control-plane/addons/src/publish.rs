@@ -64,8 +64,8 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
     }
 }
 
-/// Parses the bundled manifests. From the Gateway API's release it keeps only the CRDs, because the release's admission policy would forbid
-/// the administrator to install other ones.
+/// Parses the bundled manifests. From the Gateway API's release it keeps only the CRDs, because the admission policy in that release would
+/// forbid the administrator to install other Gateway API CRDs.
 fn parse_bundled(texts: Vec<(&'static str, String)>) -> Vec<(&'static str, File)> {
     let parse = |(name, text): (&'static str, String)| {
         let is_wanted = |object: &Value| name != GATEWAY_CRDS || object.kind() == CRD;

@@ -201,7 +201,8 @@ impl Reconciler {
         }
     }
 
-    /// Prunes the objects that are no longer wanted. It skips files that were not applied completely, because they may be truncated.
+    /// Deletes the objects that were applied from add-on manifest files and for which `is_wanted` now returns false. It skips the objects
+    /// of files that were not applied completely, because such a file may be truncated.
     async fn prune(
         &mut self,
         api: &mut Api,
@@ -282,7 +283,8 @@ impl Reconciler {
         }
     }
 
-    /// Forgets the objects that have moved to another file, whose add-on is then responsible for pruning them.
+    /// Removes from each add-on's inventory the objects that have moved to another manifest file. The add-on of that other file is then
+    /// responsible for pruning them.
     async fn forget_moved(&mut self, addons: &mut [Addon], files: &Files) {
         for at in 0..addons.len() {
             let own: BTreeSet<_> = files[&addons[at].file]

@@ -1,6 +1,8 @@
-//! Distinguishes the deliberate removal of a manifest from a folder that is unmounted, emptied or half copied. It does no I/O.
+//! Decides whether a missing manifest file was removed deliberately, or is missing because its folder is unmounted, emptied or half copied.
+//! It does no I/O.
 //!
-//! Only removals that this process observed count, so a restart removes nothing, and neither does a restore (docs/adr/0110).
+//! Only removals that this process observed count. So neither a restart nor a restore causes the objects of a manifest to be removed
+//! (docs/adr/0110).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -91,7 +93,8 @@ impl Removals {
         }
     }
 
-    /// Returns whether, in the directory of the missing `file`, at least as many files are unchanged since `before` as are missing.
+    /// Returns whether most manifests in the directory of the missing `file` are still in place. That is so if the files there that are
+    /// unchanged since the scan `before` are at least as many as the files there that are in `missed`.
     fn most_files_stayed(&self, file: &str, before: &Entries, missed: &BTreeSet<String>) -> bool {
         let directory = Path::new(file).parent().unwrap_or(Path::new(""));
         let is_there = |name: &str| Path::new(name).starts_with(directory);

@@ -36,7 +36,7 @@ pub fn name(file: &str) -> String {
     )
 }
 
-/// Returns a reference to the file's Secret, for Events about the file.
+/// Returns a reference to the Secret in which the add-on manifest `file` is stored. Events about the file are recorded on that Secret.
 pub fn reference(file: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".into()),

@@ -28,7 +28,8 @@ pub struct CompanionWrite {
     pub object: Value,
 }
 
-/// A plugin's requirements for the transaction that stores a write.
+/// What an admission plugin adds to the transaction that stores a write: other objects to write atomically with it, and a lock to hold
+/// meanwhile.
 #[derive(Debug, Default)]
 pub struct CommitPlan {
     pub companions: Vec<CompanionWrite>,

@@ -147,7 +147,7 @@ impl Aggregator {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Rebuilds the snapshot whenever an APIService changes, until `stop`.
+    /// Rebuilds the aggregator's list of aggregated API servers whenever an APIService changes, until `stop` is cancelled.
     pub async fn run(self: Arc<Self>, backend: Arc<dyn Backend>, stop: CancellationToken) {
         let changes = match backend.watch(GROUP, PLURAL) {
             Ok(changes) => changes,

@@ -31,7 +31,8 @@ use webhook::WebhookBackend;
 /// The destination and policy of the audit log. The defaults are those of kube-apiserver, except that auditing is on.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
-    /// The file with an `audit.k8s.io/v1` Policy. Without it, writes from outside this process and reads of Secrets are recorded.
+    /// The file with an `audit.k8s.io/v1` Policy. Without this file, a built-in policy applies. It records writes and reads of Secrets that
+    /// come from outside this process, except for routine requests such as Lease renewals.
     pub policy_file: Option<PathBuf>,
     /// The path of the log file. `-` is standard output, and an empty path disables the log.
     pub path: PathBuf,

@@ -132,7 +132,8 @@ impl Backend for Loopback {
     }
 }
 
-/// A watch of a cache for in-process callers, which restarts by itself when it is cut off.
+/// A watch of a watch cache, for callers in the same process. If the cache ends the watch, it starts again by itself and sends all objects
+/// once more.
 struct Feed {
     caches: Arc<Caches>,
     cache: Arc<KindCache>,

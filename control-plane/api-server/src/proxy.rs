@@ -30,7 +30,8 @@ pub(crate) use records::ByRecord;
 
 /// How long a TLS handshake with another server may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of a page fetched from another server: ten times what a node reports about some thousand containers.
+/// The maximum size of a response body that is fetched from another server. It is ten times the size of a node's report about a few
+/// thousand containers.
 const PAGE_BYTES_LIMIT: usize = 32 << 20;
 /// How long another server may take until it begins to respond.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);

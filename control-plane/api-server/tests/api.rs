@@ -254,7 +254,7 @@ async fn a_paginated_list_can_continue_after_its_revision_is_compacted() {
 }
 
 #[tokio::test]
-async fn deletion_waits_for_an_objects_finalizers_and_for_the_node_of_a_bound_pod() {
+async fn deleted_object_stays_while_it_has_finalizers_or_is_a_pod_bound_to_a_node() {
     let server = start().await;
     let mut held = map("a", "1");
     held["metadata"]["finalizers"] = json!(["example.com/f"]);

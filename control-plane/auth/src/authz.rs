@@ -1,8 +1,9 @@
-//! Authorization: first the superuser group, then the configured authorizers (Node and RBAC by default). The first that has an opinion
-//! decides.
+//! Authorization: a request is checked first against the superuser group, and then by the configured authorizers (Node and RBAC by
+//! default). The first that allows or denies it decides.
 //!
-//! Only webhooks make a caller wait. `AccessQuery` is upstream's `authorizer.Attributes` (review kinds and checks inside the server use
-//! verbs that no URL has). The pipeline's [`RequestInfo`] is converted to an `AccessQuery`.
+//! Only webhook authorizers make a caller wait. `AccessQuery` corresponds to upstream's `authorizer.Attributes`. The pipeline's
+//! [`RequestInfo`] is converted to an `AccessQuery`. The two types are separate because access reviews and checks inside the server use
+//! verbs that no URL has.
 //!
 //! Upstream: `pkg/kubeapiserver/authorizer`.
 

@@ -101,7 +101,8 @@ pub(crate) struct Expression {
 }
 
 impl Expression {
-    /// Compiles the text of `field`.
+    /// Compiles the CEL expression `text`, which may use `variable`. `field` is the name of the configuration field that holds the
+    /// expression, and is used in errors.
     pub fn new(field: &str, text: &str, variable: Variable) -> Result<Self, ConfigError> {
         require(!text.trim().is_empty(), field, "required")?;
         let environment = Environment::new().variable(variable.name(), variable.declared());
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_names_may_be_escaped_at_any_depth() {
+    fn cel_expressions_can_refer_to_fields_by_escaped_names_at_any_depth() {
         let input = json!({"act-as": null, "a.io": {"namespace": [{"b/c": 1}]}, "extra": {"a.io/b": ["c"]}});
         for (variable, text) in [
             (

@@ -95,7 +95,8 @@ impl Decision {
 /// Decides whether a user may do what a request asks.
 #[async_trait]
 pub trait Authorizer: Send + Sync + 'static {
-    /// Authorizes synchronously, blocking while a webhook is called. Meant for further checks of a request that is already authorized.
+    /// Decides synchronously whether `user` may make the request `info`, and blocks while a webhook is called. It is meant for additional
+    /// permission checks during a request that has already passed its own authorization.
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision;
 
     async fn authorize_async(&self, user: &UserInfo, info: &RequestInfo) -> Decision {

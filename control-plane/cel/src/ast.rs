@@ -92,13 +92,14 @@ pub(crate) enum FoldKind {
     All,
     Exists,
     ExistsOne,
-    /// The macros `map` and `transformList`, whose result is a list of the step's values.
+    /// The macros `map` and `transformList`. They evaluate an expression for each element, and return the list of the results.
     List,
     /// `filter`: the result holds the selected elements unchanged.
     Filter,
     /// `transformMap`: the result keeps the keys and has new values.
     Map,
-    /// `transformMapEntry`: the step yields a map of new entries.
+    /// The CEL macro `transformMapEntry`. Its expression returns a map for each element, and the result holds the entries of all these
+    /// maps.
     Entries,
 }
 
@@ -113,11 +114,11 @@ pub(crate) struct Bind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BindKind {
-    /// `optMap`: the body's value is wrapped in an optional.
+    /// The macro `optMap`, which evaluates an expression with the value of an optional and wraps the result in an optional.
     Map,
     /// `optFlatMap`: the body's value is already an optional.
     FlatMap,
-    /// `sortBy`: the list is sorted by the body's value for each item.
+    /// The CEL macro `sortBy`. Its expression is evaluated for each item of the list, and the list is sorted by the results.
     Sort,
     /// `cel.bind`: binds any value to a name.
     Let,

@@ -32,7 +32,7 @@ pub(crate) enum CostRule {
     Match,
     Format,
     Quote,
-    /// The cost of reading the function's first argument.
+    /// The cost of a call is that of traversing its first argument once, and so is proportional to the size of that argument.
     ReadFirst,
     ReadTwice,
     /// The cost of reading the receiver string and producing one of the same length.
@@ -50,7 +50,8 @@ pub(crate) enum CostRule {
     /// The cost of building a new list.
     NewList,
     Flatten,
-    /// The cost of comparing every element with every other.
+    /// The cost rule for a function that compares every element of a list with every other element. The cost grows with the square of the
+    /// list's length.
     Pairs,
     Sets(u64),
 }
@@ -63,7 +64,7 @@ fn read(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
-/// The cost of matching a text with a pattern of this length.
+/// Returns the cost of matching a regular expression of length `pattern` against a text of length `text`.
 fn matching(text: u64, pattern: u64) -> u64 {
     read(text + 1, READ).saturating_mul(read(pattern, PATTERN))
 }

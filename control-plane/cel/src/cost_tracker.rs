@@ -1,7 +1,7 @@
-//! Tracks the cost of an evaluation and enforces its limits.
+//! Tracks the cost of a CEL evaluation and enforces its limits.
 //!
-//! Cost is counted as upstream counts it. Steps are an additional measure that bounds the work that upstream's costs leave out, such as
-//! comparing lists whose items are the same list a thousand times.
+//! Cost is counted as upstream counts it. In addition, this module counts evaluation steps, to limit the work that upstream's cost does not
+//! cover. An example is the comparison of two lists that each contain the same inner list a thousand times.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/interpreter/runtimecost.go`.
 
@@ -62,7 +62,7 @@ impl CostTracker {
         self.step(count.saturating_mul(STEPS_PER_VALUE))
     }
 
-    /// Checks that `cost` is still affordable, before the work is done.
+    /// Fails if adding `cost` would exceed the cost limit of the CEL evaluation. It charges nothing, and is called before the work is done.
     pub(crate) fn afford(&self, cost: u64) -> Result<(), Error> {
         if self.cost.saturating_add(cost) > self.limit.min(MAX_STEPS) {
             return Err(exceeded());
@@ -70,7 +70,8 @@ impl CostTracker {
         Ok(())
     }
 
-    /// Checks the limits for a string of this length before it is built.
+    /// Accounts for a string of `length` bytes before it is built. Fails if the string would be too long, or if building it would exceed
+    /// the limit on evaluation steps.
     pub(crate) fn text(&mut self, length: usize) -> Result<(), Error> {
         if length > MAX_TEXT {
             return Err(exceeded());

@@ -98,7 +98,8 @@ fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Val
     Ok(Value::Map(Map::with_default(domains.collect(), empty)))
 }
 
-/// A part of a device, used as a schema only to provide size limits for cost estimation.
+/// A part of the CEL variable `device`, such as its driver or its attributes. It implements `Schema` only to give the maximum size of that
+/// part for cost estimation.
 enum Part {
     Device,
     Driver,

@@ -14,7 +14,7 @@ use crate::types::Type;
 #[derive(Clone, Default)]
 pub struct Environment<'s> {
     variables: Vec<(Arc<str>, Type<'s>)>,
-    /// The schema that provides the sizes for cost estimation.
+    /// The schema whose limits on the sizes of strings, lists and maps are used to estimate the cost of an expression.
     root: Option<&'s dyn Schema>,
     patches: bool,
     bindings: bool,
@@ -64,7 +64,8 @@ impl<'s> Environment<'s> {
         self
     }
 
-    /// Sets the schema that bounds the sizes of the single variable's parts, for cost estimation.
+    /// Sets the schema from which cost estimation takes the maximum sizes of values. It is for an environment that has only one variable,
+    /// which `root` describes.
     #[must_use]
     pub(crate) fn with_sizes(mut self, root: &'s dyn Schema) -> Environment<'s> {
         self.root = Some(root);

@@ -56,7 +56,7 @@ pub(crate) struct Function {
     pub(crate) overloads: Vec<Overload>,
 }
 
-/// The functions that are available only in mutations.
+/// The CEL functions that are available only in the expressions of a MutatingAdmissionPolicy.
 const FOR_PATCHES: &[&str] = &["jsonpatch.escapeKey"];
 
 /// The functions that not all supported versions of Kubernetes have, each with the first version that has it.

@@ -226,7 +226,8 @@ fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     )
 }
 
-/// Returns the length of a literal's content before its closing quote.
+/// Returns the length in bytes of a string literal's content in `text`, up to the closing `quote`, or `None` if the literal is not closed.
+/// `raw` says that backslashes do not escape, and `lines` that the literal may span several lines.
 fn quoted_length(text: &str, quote: &str, raw: bool, lines: bool) -> Option<usize> {
     let mut escaped = false;
     for (index, character) in text.char_indices() {

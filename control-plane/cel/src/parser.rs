@@ -68,7 +68,7 @@ struct Parser<'s, 't> {
     tokens: Vec<Token<'t>>,
     at: usize,
     positions: Vec<u32>,
-    /// The depth of each node.
+    /// The nesting depth of each node of the syntax tree that has been parsed so far.
     depths: Vec<u16>,
     /// The current nesting depth of the expressions being parsed.
     nested: u16,

@@ -70,7 +70,8 @@ struct CallNode {
 struct MatchNode {
     pattern: Pattern,
     compiled: crate::regexp::Regexp,
-    /// The extra steps charged for each byte of the matched text.
+    /// The number of additional evaluation steps that are charged against the step limit for each byte of the text that the regular
+    /// expression searches.
     steps_per_byte: usize,
     arguments: Box<[Node]>,
 }
@@ -136,8 +137,8 @@ impl Checked<'_> {
         plan::plan(&self.expression, Patterns::Unlimited)
     }
 
-    /// Compiles a device selector into a program. Tenants write these selectors and the scheduler runs them, so their regular expressions
-    /// have a lower limit.
+    /// Compiles a DRA device selector into a program. Tenants write these selectors and the scheduler runs them, so the total size of their
+    /// regular expressions is limited more strictly than in other expressions.
     pub fn selector_program(&self) -> Result<Program, Error> {
         plan::plan(&self.expression, Patterns::Limited)
     }

@@ -1,7 +1,7 @@
 //! Regular expressions in Go's syntax (RE2), for `pattern` in schemas and for CEL's functions.
 //!
-//! Matching takes time in proportion to the text. An expression is checked and measured when it is read, and compiled when it is
-//! first used. The compiled expressions of the whole process share one limit.
+//! Matching takes time in proportion to the length of the text. When an expression is parsed, it is validated and its compiled size is
+//! estimated. It is compiled when it is first used. One size limit applies to all compiled expressions that the process caches.
 
 mod alphabet;
 mod translate;
@@ -31,7 +31,8 @@ const CACHED_SIZE_LIMIT: usize = 4_000_000;
 /// The size limit in bytes that is passed to the regular expression compiler. It is only a safeguard, well above what an expression of
 /// [`MAX_SIZE`] needs.
 const MAX_COMPILED_BYTES: usize = 64 << 20;
-/// The bytes of per-thread match cache allowed for each unit of an expression's size, up to a fixed maximum.
+/// The number of bytes of per-thread match cache that a regular expression may use for each unit of its size, which is roughly its number
+/// of automaton states. The total is capped at `MAX_CACHE_BYTES`.
 const CACHE_BYTES_PER_SIZE: usize = 256;
 const MAX_CACHE_BYTES: usize = 512 << 10;
 
@@ -62,7 +63,7 @@ struct Compiled {
 }
 
 impl Regexp {
-    /// Parses and measures a regular expression in Go's syntax.
+    /// Parses a regular expression in Go's syntax, and estimates its compiled size.
     ///
     /// # Errors
     ///

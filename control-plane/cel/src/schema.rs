@@ -9,8 +9,8 @@ pub trait Schema: Send + Sync {
     /// Returns the value's type and the schemas of its contents.
     fn shape(&self) -> Shape<'_>;
 
-    /// Returns the schema of a property by its JSON name (`kube-api`, not `kube__dash__api`). Only objects have properties, and maps whose
-    /// entries expressions access like properties.
+    /// Returns the schema of a property by its JSON name (`kube-api`, not `kube__dash__api`). Only two kinds of schemas have properties:
+    /// those of objects, and those of maps whose entries CEL expressions can access like properties.
     fn property(&self, name: &str) -> Option<&dyn Schema>;
 
     /// Calls `call` with the name and schema of each property that is required and has no default.
@@ -70,7 +70,8 @@ pub enum Shape<'s> {
     /// A value without a type (`x-kubernetes-preserve-unknown-fields`). Expressions cannot access it, but it counts when objects are
     /// compared.
     Unknown,
-    /// Any JSON value. In all maps within it, an expression may write a key with the same escapes as a property name.
+    /// Any JSON value. In every map within the value, an expression may spell a key with the escapes that are used for property names, such
+    /// as `kube__dash__api` for `kube-api`.
     Any,
 }
 
@@ -107,7 +108,8 @@ pub enum ListKind<'s> {
     Map(&'s [String]),
 }
 
-/// Computes [`Schema::smallest_size`] from the schema's parts.
+/// Returns the smallest number of bytes that a value of `schema` takes as JSON. It computes [`Schema::smallest_size`] from the schema's
+/// type and its required properties.
 pub fn smallest_size<S: Schema + ?Sized>(schema: &S) -> i64 {
     match schema.shape() {
         // `{}`, and for each required property its name, two quotes, a colon, a comma and its value.
@@ -166,7 +168,7 @@ impl Schema for Resource<'_> {
 /// fields.
 enum Meta {
     Text,
-    /// A string of at most this many characters.
+    /// The schema of a name in `metadata`: a string of at most this many characters.
     Name(i64),
     Metadata,
 }
@@ -268,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cost_estimate_bounds_the_length_of_metadata_name_from_kubernetes_1_37() {
+    fn since_kubernetes_1_37_cost_estimates_assume_a_maximum_length_for_metadata_name() {
         for (version, is_bounded) in [
             (KubernetesVersion::V1_36, false),
             (KubernetesVersion::V1_37, true),

@@ -72,7 +72,8 @@ impl LibraryType {
         }
     }
 
-    /// Returns whether upstream declares this type as a message without fields, rather than as an opaque type.
+    /// Returns whether upstream's CEL library declares this type as a protobuf message type without fields, rather than as an opaque type.
+    /// Only the IP and CIDR types are opaque.
     pub(crate) fn is_message(self) -> bool {
         !matches!(self, LibraryType::Ip | LibraryType::Cidr)
     }

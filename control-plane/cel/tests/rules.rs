@@ -195,7 +195,7 @@ fn errors_are_reported_with_their_position() {
 }
 
 #[test]
-fn costs_follow_the_limits_of_the_schema() {
+fn estimated_cost_of_a_cel_rule_depends_on_the_size_limits_in_the_schema() {
     let schema = schema();
     let environment = Environment::for_rule(&schema, false).expect("an object has a type");
     let cost = |rule: &str| environment.check(rule).expect("a rule").cost().max;

@@ -102,7 +102,8 @@ pub trait Backend: Send + Sync + 'static {
     /// for the trusted shared informers.
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status>;
 
-    /// Like [`Backend::watch`], but may leave out the updates that change none of the given members of `metadata`.
+    /// Starts a watch like [`Backend::watch`], but the watch may leave out updates that change none of the `metadata` fields that are named
+    /// in `_members`.
     fn watch_metadata(
         &self,
         group: &str,

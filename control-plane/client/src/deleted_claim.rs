@@ -122,8 +122,8 @@ pub async fn recover_claim(
     Ok((data, claim))
 }
 
-/// Returns the node that had the claim's local volume. Only its report is trusted, because any other node could attract the claim's pods by
-/// reporting that it has the data.
+/// Returns the name of the node that had the deleted claim's local volume. Only that node is trusted when it reports that the data still
+/// exists. Otherwise, any node could attract the claim's pods by reporting that it has the data.
 fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -> Option<&'a str> {
     let annotation = |name| storage::annotation(&claim.metadata, name);
     let is_local = annotation(storage::STORAGE_PROVISIONER) == Some(local::DRIVER);
@@ -131,7 +131,8 @@ fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -
     former.node.as_deref().or(selected)
 }
 
-/// Returns where the claim's data is, given its existing PersistentVolume. Returns `None` if that volume is about to disappear.
+/// Returns what has become of a deleted claim's data, such as retained or gone, given the claim's former PersistentVolume `found`, which
+/// still exists. Returns `None` if that volume is about to disappear.
 fn in_volume(
     claim: &PersistentVolumeClaim,
     found: &PersistentVolume,
@@ -190,7 +191,8 @@ fn without_volume(
     }
 }
 
-/// Builds the claim to create in place of the `deleted` one. `node` has or had the claim's local volume.
+/// Builds the PersistentVolumeClaim that is created to restore the `deleted` one. If the claim had a local volume, `node` names the node on
+/// which that volume is or was stored.
 fn to_create(deleted: &Value, data: &ClaimData, node: Option<&str>) -> Value {
     let mut claim = deleted.clone();
     let mut remove = |parent: &str, names: &[&str]| {
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_claim_whose_data_is_gone_may_get_a_new_volume() {
+    fn restored_claim_gets_a_new_volume_only_if_the_data_of_its_old_volume_is_gone() {
         let check = |annotations: Value, expect: &str, volume: Value, node: Value| {
             let found = json!({"metadata": {"name": "n", "annotations": annotations}});
             let found = serde_json::from_value(found).expect("a node");

@@ -311,7 +311,8 @@ impl<K: Kind> Informer<K> {
         parsed.insert(entry.serial, object.clone(), entry.json.len());
     }
 
-    /// Drops the parsed objects that were not used since the last call.
+    /// Drops the parsed form of each cached object that was not used since the last call. The object's bytes stay in the cache, and are
+    /// parsed again when it is next used.
     fn expire(&self) {
         let mut parsed = self.0.parsed.lock();
         parsed.age();

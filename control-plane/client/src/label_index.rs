@@ -86,7 +86,8 @@ impl<T: Ord + Clone> LabelIndex<T> {
     }
 }
 
-/// An index of the objects that own selectors, each listed under one label that its selector requires.
+/// An index of objects that have a label selector, for finding those whose selector may match a given set of labels. Each object is indexed
+/// under one of the labels that its selector requires.
 #[derive(Debug, Default)]
 pub struct SelectorIndex {
     by_label: LabelIndex<Arc<ObjectKey>>,
@@ -137,7 +138,8 @@ impl LabelInterner {
         labels
     }
 
-    /// Records that a label set has lost one user. Unused sets are swept once half of all sets may be unused.
+    /// Records that one user of an interned label set has dropped it. Once the number of such releases exceeds half the number of sets, all
+    /// sets that nobody uses are removed.
     pub fn release(&mut self) {
         self.releases += 1;
         if 2 * self.releases > self.sets.len() {

@@ -36,7 +36,7 @@ struct State<T> {
     closed: bool,
 }
 
-/// When a key is due, and a number that makes the timer unique.
+/// A timer of the work queue: the time at which a delayed key is due, and a number that distinguishes timers with the same time.
 type Timer = (Instant, u64);
 
 /// A deduplicating work queue with delays and backoff. Cheap to clone.
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn delayed_keys_come_in_order_of_time() {
+    async fn delayed_keys_leave_the_queue_in_the_order_of_their_due_times() {
         let queue = WorkQueue::new();
         queue.add_after("late", Duration::from_secs(20));
         queue.add_after("soon", Duration::from_secs(10));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_keeps_only_its_earliest_timer() {
+    async fn key_added_with_several_delays_is_delivered_only_once_after_the_shortest() {
         let (queue, start) = (WorkQueue::new(), Instant::now());
         for seconds in [u64::MAX, 20, 10, 30] {
             queue.add_after("a", Duration::from_secs(seconds));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_queue_is_stalled_only_while_keys_wait() {
+    async fn stall_time_of_a_queue_counts_only_while_keys_wait_and_none_is_taken() {
         let (queue, minute) = (WorkQueue::new(), Duration::from_secs(60));
         tokio::time::advance(minute).await;
         queue.add("a");

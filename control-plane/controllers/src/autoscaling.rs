@@ -103,7 +103,8 @@ struct Autoscaling {
     pods: Informer<Pod>,
     kinds: Kinds,
     past: Mutex<HashMap<ObjectKey, History>>,
-    /// For each autoscaler, the resourceVersion that it had before this controller last wrote its status.
+    /// For each autoscaler, the resourceVersion that it had before this controller last wrote its status. As long as the informer still
+    /// shows that resourceVersion, the cached autoscaler is stale and is not reconciled.
     superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
     /// The last seen pod selector of each autoscaler's target.
     selectors: Mutex<selectors::Selectors>,
@@ -144,7 +145,8 @@ impl Controller for Autoscaling {
 enum Start {
     /// Scaling is disabled, because the target was manually scaled to zero.
     Disabled,
-    /// The replica count is out of bounds. Holds the nearest bound to scale to, and the reason.
+    /// The target's current replica count is outside the autoscaler's minimum and maximum. The fields are the nearest bound, to which the
+    /// target is scaled, and the reason for scaling.
     Into(i32, &'static str),
     Measure,
 }
@@ -438,7 +440,8 @@ impl Autoscaling {
 
 type SelectorFailure = (&'static str, &'static str, String, String);
 
-/// Picks the largest proposal among all metrics. If any metric is unavailable, the replicas may go up but not down.
+/// Returns the highest replica count that any of the autoscaler's metrics proposes, with the name of that metric, and the statuses of all
+/// metrics. If any metric is unavailable, the replica count may go up but not down.
 fn most(
     evaluated: Vec<Result<Proposal, Failure>>,
     current: i32,

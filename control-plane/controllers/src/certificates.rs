@@ -30,7 +30,8 @@ pub(crate) use trust_bundle::start as start_trust_bundle;
 const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// A condition that the approver sets. Its message lists, with spaces between them, the names that the signer leaves out.
+/// The type of a condition that the approver sets on a CertificateSigningRequest. The condition's message lists, separated by spaces, the
+/// requested DNS names and IP addresses that the signer must leave out of the certificate.
 const NAMES_OMITTED: &str = "NamesOmitted";
 
 fn has_condition(request: &CertificateSigningRequest, kind: &str) -> bool {

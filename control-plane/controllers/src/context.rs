@@ -40,7 +40,8 @@ pub(crate) struct Context {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Clock,
     pub(crate) options: Arc<Options>,
-    /// The measure of the cluster's churn, shared by all controllers. Measuring starts when the first controller uses batching.
+    /// The rate of pod changes in the cluster, which all controllers share. It is measured from the moment when the first controller uses
+    /// batching.
     pub(crate) churn: Arc<OnceLock<Arc<Churn>>>,
     /// The health checks of all controllers and their tasks.
     pub(crate) health: Health,

@@ -342,8 +342,8 @@ impl DaemonSetController {
         truncate_history(&self.context.client, history, limit, used).await
     }
 
-    /// Requeues the set for when its next pod becomes available. All pods count: the status considers each node's oldest pod, but a rollout
-    /// with a surge waits for the newest.
+    /// Requeues the DaemonSet for the time at which the next of its pods becomes available. All of its pods are considered. That is needed
+    /// because the status counts the oldest pod on each node, whereas a rollout with `maxSurge` waits for the newest.
     fn wake_when_available(
         &self,
         key: &ObjectKey,

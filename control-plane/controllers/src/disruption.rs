@@ -289,7 +289,8 @@ impl DisruptionController {
         Ok(replicas.map(|replicas| (owner.uid.clone(), replicas)))
     }
 
-    /// Reads the replicas of an owner of any other kind from its scale subresource.
+    /// Returns the replica count of a pod's owner, read from its `scale` subresource. It is used for owners whose kind this controller does
+    /// not handle directly. Returns `None` if the owner no longer exists.
     async fn scale_of_any(&self, namespace: &str, owner: &OwnerReference) -> Outcome<Option<i32>> {
         let client = &self.context.client;
         let api_version = owner.api_version.as_str();

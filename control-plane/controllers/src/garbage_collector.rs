@@ -62,7 +62,8 @@ struct GarbageCollector {
     observed: Arc<Observed>,
     recorder: EventRecorder,
     queue: Queue,
-    /// The time at which each owner was first seen waiting for its dependents or orphaning them, by UID.
+    /// For each owner that is being deleted with foreground or orphan propagation, the time at which the garbage collector first saw it in
+    /// that state, keyed by the owner's UID.
     settling: Mutex<HashMap<String, Instant>>,
 }
 
@@ -76,7 +77,8 @@ enum Hold {
     /// The owner is waiting for the dependent to be deleted first.
     Waiting,
     Dangling,
-    /// The reference can never be resolved, so the dependent is left unchanged.
+    /// The owner reference is invalid and can never be resolved to an owner, so the garbage collector leaves the dependent object
+    /// unchanged.
     Invalid,
 }
 
@@ -220,8 +222,8 @@ impl GarbageCollector {
             .record_about(regarding, EventType::Warning, reason, message);
     }
 
-    /// Returns whether the garbage collector must wait longer for the watches to deliver dependents of this owner. If so, it also requeues
-    /// the owner for the end of the wait.
+    /// Returns whether the garbage collector must keep waiting before it processes the owner `node`, so that the watches have time to
+    /// deliver the owner's dependents. If so, it also requeues the owner for the end of the wait.
     fn settles(&self, node: &Node) -> bool {
         let uid = &node.identity.uid;
         let mut settling = self.settling.lock();

@@ -40,7 +40,8 @@ pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 const OWN_NAME: &str = "kubernetes.io/job-controller";
 /// The name of the index of pods that have the job tracking finalizer, by namespace and Job name.
 const TRACKED: &str = "tracked by job";
-/// The maximum backoff of a job after a failure, for example under a quota. Upstream: `MaxJobApiBackOff`.
+/// The maximum delay before a Job is reconciled again after a failed reconciliation, for example when a quota rejects its pods. Upstream:
+/// `MaxJobApiBackOff`.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -229,7 +230,8 @@ impl JobController {
         read(memory)
     }
 
-    /// Removes the finalizer from pods that no unfinished job will ever account for.
+    /// Removes the job tracking finalizer from the orphaned pods of the Job `key`: those that no unfinished Job will ever count in its
+    /// status.
     async fn release_orphans(&self, key: &ObjectKey, job: Option<&Job>) -> Outcome {
         let index = format!("{}/{}", key.namespace, key.name);
         let mut outcome = Ok(());

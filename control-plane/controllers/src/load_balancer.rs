@@ -158,7 +158,8 @@ impl Controller for LoadBalancers {
 }
 
 impl LoadBalancers {
-    /// Returns the current Services to reconcile, oldest first.
+    /// Returns the Services that this controller must reconcile, oldest first. If the informer does not show the controller's last write of
+    /// a Service yet, the written version is returned.
     fn current(&self) -> Vec<Arc<Service>> {
         let mut all = self.services.by_index(CONCERNED, "");
         let mut written = self.written.lock();
@@ -375,8 +376,9 @@ impl LoadBalancers {
             })
     }
 
-    /// Writes a Service's desired status and its finalizer. The finalizer is added after the condition and removed before it, because the
-    /// condition shows that the finalizer belongs to this controller and not to a cloud provider.
+    /// Writes a LoadBalancer Service's desired status and its finalizer. The finalizer is added after this controller's status condition is
+    /// set, and removed before the condition is cleared. The order matters because that condition shows that the finalizer belongs to this
+    /// controller and not to a cloud provider.
     async fn serve(&self, service: &Arc<Service>, desired: &Desired) -> Outcome {
         let mut service = service.clone();
         if let Some(status) = desired.patch(&service, self.context.now()) {

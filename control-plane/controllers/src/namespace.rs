@@ -31,7 +31,7 @@ const FINALIZER: &str = "kubernetes";
 /// The minimum delay before the last pass over a deleted namespace. Objects can still appear until all masters know of the deletion and the
 /// writes that they had admitted are stored.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The minimum delay between two checks of content that is not deleted yet.
+/// The minimum delay between two checks of whether a terminating namespace still contains objects.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
 /// The page size for listing the objects of one resource.
@@ -69,7 +69,8 @@ struct NamespaceController {
     context: Context,
     queue: Queue,
     namespaces: Informer<Namespace>,
-    /// The deletion timestamp of each namespace, and when it was first seen here: the masters' clocks may differ.
+    /// For each terminating namespace, its deletion timestamp and the local time at which this controller first saw that timestamp. The
+    /// local time is needed because the masters' clocks may differ.
     noticed: Mutex<HashMap<ObjectKey, (Option<Time>, Instant)>>,
 }
 

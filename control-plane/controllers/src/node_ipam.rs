@@ -54,7 +54,8 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// Records a node's blocks. A stale version of the node with fewer blocks does not release those that it was given since.
+    /// Records the pod CIDRs (blocks) that are assigned to a node. A stale version of the Node that lists fewer CIDRs does not release
+    /// those that the node has been given since.
     fn see(&mut self, node: &Node) {
         let blocks = blocks_of(node);
         let known = self.of_node.get(node.name());
@@ -184,8 +185,8 @@ impl NodeIpam {
         all.filter(|(_, range)| !has(range)).collect()
     }
 
-    /// Reserves a free block for each address family that the node lacks, and returns all its blocks. Returns `None` if a family is
-    /// exhausted.
+    /// Reserves a free pod CIDR for each IP family in which the node has none yet, and returns all pod CIDRs of the node. Returns `None` if
+    /// a family has no free CIDR left.
     fn reserve(&self, node: &str) -> Option<Vec<String>> {
         let mut blocks = self.blocks.lock();
         let given = blocks.of_node.get(node).cloned().unwrap_or_default();
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_free_block_is_allocated() {
+    fn first_free_pod_cidr_in_the_cluster_cidr_is_allocated() {
         check("10.42.0.0/16", 24, &[], Some("10.42.0.0/24"));
         check(
             "10.42.0.0/16",
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_block_overlaps_no_existing_block_of_any_size_or_spelling() {
+    fn new_pod_cidr_overlaps_no_assigned_cidr_whatever_its_size_or_notation() {
         let range = "10.42.0.0/16";
         check(range, 24, &["10.42.0.0/23"], Some("10.42.2.0/24"));
         check(range, 24, &["10.42.0.64/26"], Some("10.42.1.0/24"));

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn evicted_and_old_finished_pods_are_deleted_first() {
+    fn surplus_finished_pods_are_deleted_in_the_order_evicted_first_then_oldest_first() {
         let pod = |name: &str, day: i32, reason: &str| {
             let value = json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-0{day}T00:00:00Z")},
                 "status": {"phase": "Failed", "reason": reason}});

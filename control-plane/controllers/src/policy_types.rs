@@ -23,8 +23,8 @@ use crate::error::Outcome;
 use crate::resources::kinds;
 use check::{CheckedType, warnings};
 
-/// The limit on the types against which a policy is type-checked. Once one rule has matched this many types, no further types are searched
-/// for.
+/// The maximum number of resource types against which the expressions of a ValidatingAdmissionPolicy are type-checked. Once one of the
+/// policy's rules has matched this many types, no further types are searched for.
 const TYPES_LIMIT: usize = 10;
 
 /// The group, version and kind of a type.
@@ -125,7 +125,8 @@ impl PolicyTypes {
     }
 }
 
-/// Returns the served types that the rules name. The search ends when a single rule has named [`TYPES_LIMIT`] types.
+/// Returns the served types that the rules match by name. If one rule names [`TYPES_LIMIT`] or more types, only that many of them are
+/// included, and the rules after it are ignored.
 fn types_to_check(rules: &[NamedRuleWithOperations], served: &ServedKinds) -> BTreeSet<TypeName> {
     let mut found = BTreeSet::new();
     for rule in rules {
@@ -219,7 +220,8 @@ impl Documents<'_> {
 mod tests {
     use super::*;
 
-    /// Returns the kinds that the rules name, if `g/v1` serves the resources `a` to `l` with the kinds `A` to `L`.
+    /// Returns the names of the kinds that the admission policy `rules` select for type checking, concatenated. In this test, the API group
+    /// version `g/v1` serves the resources `a` to `l`, whose kinds are `A` to `L`.
     fn checked_kinds(rules: Vec<Value>) -> String {
         let known = ('a'..='l').map(|c| (c.to_string(), c.to_ascii_uppercase().to_string()));
         let mut served = ServedKinds::new();
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_subresources_and_unknown_types_are_not_checked() {
+    fn policy_type_checking_skips_wildcards_subresources_and_unknown_resources() {
         for (groups, versions, resources, expect) in [
             ("g", "v1", "b a", "AB"),
             ("g *", "v1", "a", ""),
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_on_type_checked_kinds_applies_only_once_a_single_rule_reaches_it() {
+    fn number_of_type_checked_kinds_is_capped_only_if_a_single_rule_matches_too_many() {
         let rule = |resources: Vec<char>| json!({"apiGroups": ["g"], "apiVersions": ["v1"], "resources": resources});
         let separate = ('a'..='l').map(|resource| rule(vec![resource]));
         assert_eq!(checked_kinds(separate.collect()), "ABCDEFGHIJKL");

@@ -1,7 +1,8 @@
-//! Creates a RuntimeClass for each well-known runtime that a node has, which schedules its pods to such nodes (ADR 0077).
+//! Creates a RuntimeClass for each well-known container runtime that at least one node has. The class schedules its pods to the nodes with
+//! that runtime (ADR 0077).
 //!
-//! Classes are only ever created, and an existing one is never changed. Nodes set their own labels, so they can choose only among these
-//! names.
+//! Classes are only ever created, and an existing one is never changed. A node reports its runtimes in labels that it sets itself. Since
+//! the list of well-known runtimes is fixed, a node cannot cause a class with any other name to be created.
 
 use std::sync::Arc;
 

@@ -93,8 +93,8 @@ fn pods_limit(service: &Service) -> usize {
     PORTS_OF_ALL_PODS / ports(service).len().max(1)
 }
 
-/// Returns the pods that the Service's selector matches, sorted by name. The list is cut off at the maximum number of pods for that
-/// Service.
+/// Returns the pods that the Service's selector matches, sorted by name. The list is truncated to the limit from `pods_limit`, which is
+/// lower for a Service with more ports.
 fn selected_pods(
     pods: &Summaries<PodSummary>,
     service: &Service,

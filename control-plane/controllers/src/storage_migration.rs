@@ -55,7 +55,7 @@ struct Migrator {
     running: Mutex<HashMap<ObjectKey, Work>>,
 }
 
-/// Why a migration fails, in upstream's words.
+/// The reason why a storage version migration failed. The messages have the same text as upstream's.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("resource does not exist in discovery")]

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_stay_as_long_as_their_first_matching_tolerations_allow() {
+    fn pod_is_evicted_after_the_seconds_of_the_first_toleration_that_matches_a_taint() {
         let check = |taints: &[&str], tolerations: &[_]| {
             check(
                 &Vec::from_iter(taints.iter().map(|key| (*key, None))),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn toleration_counts_from_when_the_taint_was_added_only_just_after_a_leader_starts() {
+    fn toleration_seconds_count_from_time_added_only_during_the_handover_to_a_new_leader() {
         let check = |age, started| check(&[("a", Some(age))], &[("a", Some(300))], None, started);
         assert_eq!(check(60, -1), Some(240));
         assert_eq!(check(5000, -1), Some(200), "from when the pod came");
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminating_pod_is_evicted_once() {
+    fn a_terminating_pod_counts_as_evicted_only_if_it_has_the_disruption_target_condition() {
         for (deleted, target, expected) in [
             (None, "True", false),
             (Some(Time(at(0))), "False", false),

@@ -16,8 +16,8 @@ use crate::error::Outcome;
 use crate::support::Meta;
 
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
-/// The TTL steps: the minimum and maximum number of nodes, and the TTL in seconds. The steps overlap, so that a node that comes and goes
-/// changes nothing.
+/// The table that maps the size of the cluster to the TTL. Each row holds a minimum and a maximum number of nodes, and the TTL in seconds
+/// for that range. The ranges overlap, so that the TTL does not change back and forth when a node comes and goes.
 const STEPS: [(usize, usize, u32); 5] = [
     (0, 100, 0),
     (90, 500, 15),

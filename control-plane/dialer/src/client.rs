@@ -113,7 +113,7 @@ impl Connector {
         }
     }
 
-    /// Connects only to this endpoint of the Service.
+    /// Returns this connector restricted to `endpoint`, so that it connects only to that endpoint of its Service.
     pub fn only_to(self, endpoint: Target) -> Self {
         let endpoint = Some(endpoint);
         Self { endpoint, ..self }

@@ -24,12 +24,12 @@ pub(crate) enum DialFailure {
     Tunnel(TunnelError),
     #[error(transparent)]
     Isolated(#[from] crate::isolation::Isolated),
-    /// Every route failed, in this order.
+    /// Every way of connecting to the target failed. Holds the failure of each attempt, in the order of the attempts.
     #[error("{}", joined(.0))]
     All(Vec<DialFailure>),
 }
 
-/// Why there is no stream through a node's tunnel.
+/// The reason why a connection could not be opened through a node's tunnel.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TunnelError {
     /// The agent refused, with this message, because the address belongs neither to one of its pods nor to the node.

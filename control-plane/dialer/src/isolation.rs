@@ -15,7 +15,8 @@ use crate::Dialer;
 pub struct Isolation(Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl Isolation {
-    /// Creates an isolation that calls `is_in_effect` for each new connection.
+    /// Creates the setting that isolates a restored copy of a cluster from the original's servers. `is_in_effect` is called for each new
+    /// connection. While it returns true, the dialer connects only to loopback and to the cluster's own nodes.
     pub fn when(is_in_effect: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(is_in_effect))
     }
@@ -34,7 +35,8 @@ impl fmt::Debug for Isolation {
 pub(crate) struct Isolated;
 
 impl Dialer {
-    /// Installs the isolation. Must be called once, before the first connection.
+    /// Sets the callback that says whether the dialer may connect only to loopback and to the cluster's own nodes, as in a restored copy of
+    /// a cluster. Must be called once, before the first connection.
     pub fn isolate(&self, isolation: Isolation) {
         self.isolation.get_or_init(|| isolation);
     }
@@ -43,8 +45,9 @@ impl Dialer {
         self.admit(|| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
     }
 
-    /// Checks that a connection to the Node `name` is allowed. If this cluster is an isolated copy that was restored from another one, it
-    /// fails unless the Node has addresses. In such a copy, the Nodes of the original cluster have none.
+    /// Checks that a connection to the Node `name` is allowed. In an isolated copy of a cluster, restored from another cluster's backup,
+    /// the connection is allowed only if the Node has addresses. The Nodes of the original cluster have none in such a copy, so they are
+    /// never contacted.
     pub(crate) fn admit_node(&self, name: &str) -> Result<(), Isolated> {
         self.admit(|| {
             let node = self.reader.get("", "nodes", "", name);

@@ -80,7 +80,8 @@ pub struct Dialer {
     only_tunnels: AtomicBool,
     allows_loopback_services: AtomicBool,
     isolation: OnceLock<Isolation>,
-    /// Whether a node's agent has connected this machine with the network of pods.
+    /// Whether this master's machine is connected to the pod network, which is the case once a node agent on the machine has set that
+    /// network up.
     in_pod_network: AtomicBool,
 }
 
@@ -139,7 +140,8 @@ impl Dialer {
             .map_err(|reason| DialError { address, reason })
     }
 
-    /// Selects the route: direct, the node's tunnel, or whichever of the two connects first.
+    /// Connects to `target`. The connection is made directly, through the tunnel of the target's node, or by trying both routes and using
+    /// the one that connects first.
     async fn dial(&self, target: &Target) -> Result<Stream, DialFailure> {
         self.admit_node(&target.node)?;
         let address = target.address();

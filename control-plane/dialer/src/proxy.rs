@@ -90,8 +90,8 @@ fn first(names: [&str; 2]) -> String {
     values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Returns the host of a `NO_PROXY` entry without a port and without a `*` before a domain, two forms that only Go programs understand.
-/// Returns `None` if the entry names a port other than `port`.
+/// Returns the host of a `NO_PROXY` entry, with any port and any leading `*` of `*.DOMAIN` removed. Only Go programs understand entries
+/// with a port or such a `*`. Returns `None` if the entry names a port other than `port`.
 fn for_port(entry: &str, port: u16) -> Option<&str> {
     let host = match entry.rsplit_once(':') {
         Some((host, only)) if !host.contains(':') || host.ends_with(']') => {

@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::Dialer;
 
-/// How long a tunnel is used for new streams. Agents open the next one sooner, and are authenticated again then.
+/// The maximum age up to which a tunnel is used for new streams. An agent opens a replacement tunnel before that age is reached, and is
+/// authenticated again when it does.
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// The interval at which an idle tunnel is pinged, so that a dead node is noticed.
 const PING_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
-//! The connections that nodes keep to this master, and streams through them.
+//! The tunnels that nodes keep open to this master, and the streams that the master opens through them.
 //!
-//! A node may have several: it opens the next one before the last has ended, and may know this master by more than one
-//! address. The newest is used.
+//! A node may have several tunnels, because it opens the next one before the last has ended, and because it may know this master by more
+//! than one address. The newest tunnel is used.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

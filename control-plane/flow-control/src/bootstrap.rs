@@ -103,7 +103,8 @@ pub(crate) fn max_in_flight(limits: InflightLimits) -> (Vec<Value>, Vec<Value>) 
     (levels.into(), schemas)
 }
 
-/// Returns whether the object is `exempt` or `catch-all`, which are in effect even while they are not stored.
+/// Returns whether the object is one of the mandatory FlowSchemas or priority levels, which are named `exempt` and `catch-all`. These are
+/// in effect even while they are not stored.
 pub(crate) fn is_mandatory(object: &Value) -> bool {
     [EXEMPT, CATCH_ALL].contains(&object.name())
 }
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn default_flow_control_spec_is_restored_unless_an_administrator_owns_it() {
+    fn default_flow_control_spec_is_restored_unless_its_auto_update_is_turned_off() {
         for (name, annotation, generation, expect) in [
             ("a", "true", 2, Some(("true", 5))),
             ("a", "false", 1, None),
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_flow_control_objects_that_were_defaults_in_another_version_are_deleted() {
+    fn obsolete_default_flow_control_objects_are_deleted_but_those_created_by_users_are_kept() {
         let (former, users) = (stored("b", "true", 1, 1), stored("c", "", 1, 1));
         let found = changes(vec![rejecting("a", 5)], &[&former, &users]);
         assert_eq!(

@@ -17,7 +17,8 @@ pub(crate) struct Demand {
     pub deviation: f64,
 }
 
-/// A level's limits in seats, and its demand.
+/// The concurrency limits of one priority level, and the level's demand for concurrency. Both are counted in seats, the unit of API
+/// Priority and Fairness.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Allocation {
     pub is_exempt: bool,
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priority_level_seats_follow_demand_within_their_limits() {
+    fn each_priority_level_gets_seats_by_its_demand_between_its_lower_and_upper_limit() {
         let level = |nominal, lower, upper| Allocation {
             is_exempt: nominal == 0.0,
             nominal,

@@ -1,10 +1,10 @@
-//! A shared budget that no single holder can exhaust: a holder may reserve more only if its total then does not exceed what remains free
-//! for the others.
+//! A budget of a limited resource that many holders share, and that no single holder can exhaust. A holder may reserve more only if the
+//! total that it would then hold is at most the amount that would remain free for the others.
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
 
-/// The amount of a budget that each holder has reserved.
+/// The reservations against a shared budget: the amount that each holder has reserved, keyed by the holder's id, and the total.
 #[derive(Debug, Default)]
 pub(crate) struct Holdings {
     by_holder: HashMap<u64, usize>,
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holder_may_reserve_no_more_of_the_budget_than_it_leaves_free_for_others() {
+    fn a_reservation_may_take_at_most_half_of_the_budget_that_other_holders_left_free() {
         let budget = Budget::new(64);
         let mut all = [1, 2, 3].map(|holder| budget.reservation(holder));
         for (reservation, most) in all.iter_mut().zip([32, 16, 8]) {

@@ -21,8 +21,8 @@ use crate::schema::SchemaSpec;
 use crate::streams::Streams;
 use crate::{RequestDigest, Seats, StreamSeat, bootstrap, hash};
 
-/// The limit on concurrent writes by the in-process scheduler and controllers, per processor. The store commits writes in order, so another
-/// client's write may have to wait behind this many per processor.
+/// The limit on concurrent writes by the in-process scheduler and controllers, per CPU. The store commits writes in order, so another
+/// client's write may have to wait behind this many writes for each CPU.
 const LOOPBACK_WRITES_PER_PROCESSOR: usize = 32;
 const LOOPBACK_WRITES_LIMIT: usize = 128;
 /// The maximum number of requests per priority level that may have released their seats while they wait for another process. One flow may
@@ -30,7 +30,7 @@ const LOOPBACK_WRITES_LIMIT: usize = 128;
 const RELEASED_LIMIT: usize = 2000;
 /// The maximum number of seats that one request takes.
 const REQUEST_SEATS_LIMIT: usize = 10;
-/// The largest fraction of a queuing level's seats that one request takes.
+/// The largest fraction of a priority level's seats that a single request may take, for priority levels that queue requests.
 const REQUEST_SEATS_FRACTION: f64 = 0.15;
 
 static UID_HEADERS: [HeaderName; 2] = [
@@ -243,7 +243,8 @@ impl FlowControl {
         self.streams.enter(user, is_watch)
     }
 
-    /// Returns the number of watches that a write must notify ([`StreamSeat::track`]).
+    /// Returns the number of open watches that must be notified of the request `write`. Watches are registered for this count with
+    /// [`StreamSeat::track`].
     pub fn watchers(&self, write: &RequestDigest<'_>) -> usize {
         self.streams.watchers(write)
     }

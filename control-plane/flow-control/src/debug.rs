@@ -17,7 +17,8 @@ const QUEUES: &str = "Index PendingRequests ExecutingRequests SeatsInUse NextDis
 const REQUESTS: &str = "FlowSchemaName QueueIndex RequestIndexInQueue FlowDistingsher ArriveTime InitialSeats FinalSeats \
     AdditionalLatency StartTime";
 const DETAILS: &str = "UserName Verb APIPath Namespace Name APIVersion Resource SubResource";
-/// The queue index beyond which only non-empty queues are listed, because a level may have millions of queues.
+/// The queue index beyond which the flow control debug output lists only non-empty queues, because a priority level may have millions of
+/// queues.
 const IDLE_QUEUES_LIMIT: usize = 1024;
 /// The maximum width of a column. A longer cell does not widen it.
 const WIDTH_LIMIT: usize = 200;

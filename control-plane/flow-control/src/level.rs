@@ -34,7 +34,7 @@ pub(crate) struct Ticket {
     level: Arc<Level>,
     id: usize,
     pub flow: Flow,
-    /// The rejection reason that is recorded if the request ends before it starts.
+    /// The reason for rejection that is recorded if this ticket is dropped while its request is still waiting to be executed.
     rejection: Rejection,
 }
 
@@ -69,7 +69,8 @@ impl Level {
         }
     }
 
-    /// Waits for one seat of an internal level on behalf of `flow`.
+    /// Waits until a request of `flow` gets one seat of this priority level. It is meant for the server's internal levels, which have no
+    /// PriorityLevelConfiguration.
     pub async fn enter_as(self: &Arc<Self>, flow: Flow) -> Result<Ticket, Status> {
         self.enter(
             Request {
@@ -150,13 +151,13 @@ impl Drop for Ticket {
     }
 }
 
-/// The seats of a thread pool, which the flows of all priority levels share fairly.
+/// The concurrency slots (flow control seats) of a thread pool. The request flows of all priority levels share them fairly.
 #[derive(Debug)]
 pub struct WorkerSeats(Arc<Level>);
 
 impl WorkerSeats {
-    /// Creates a pool of `seats` seats. `released` is the maximum number of requests that may have released their seat while they wait for
-    /// another process.
+    /// Creates a pool of `seats` seats, each of which lets one request run. A request may release its seat while it waits for another
+    /// process. `released` is the maximum number of requests that may wait in this way at one time.
     pub fn new(seats: usize, released: usize) -> Self {
         Self(Level::new(Limits {
             is_exempt: false,
@@ -167,7 +168,8 @@ impl WorkerSeats {
         }))
     }
 
-    /// Acquires a worker seat and returns it together with the running request's own seats, which are released during the wait.
+    /// Waits for a seat in this thread pool. The flow control seats that the current request already holds are released during the wait.
+    /// The result holds both those seats and the new one.
     ///
     /// # Errors
     ///

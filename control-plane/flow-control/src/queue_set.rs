@@ -33,11 +33,11 @@ pub(crate) struct Limits {
     pub is_exempt: bool,
     pub seats: usize,
     pub queuing: Queuing,
-    /// The maximum number of requests that have released their seats to wait for another process, but still hold memory. This limit is
-    /// shared among the flows as a [`crate::Budget`].
+    /// The maximum number of requests that have given up their flow control seats while they wait for another process, such as a webhook,
+    /// but that still hold memory. A [`crate::Budget`] divides this limit among the flows.
     pub released: usize,
-    /// Whether a request that has released its seats must queue again to get them back. If not, it resumes at once, and later requests wait
-    /// longer.
+    /// Whether a request that has released its seats to wait for another process must queue again to get them back. If this is false, the
+    /// request resumes at once, and later requests wait longer instead.
     pub requeues: bool,
 }
 
@@ -169,8 +169,8 @@ impl QueueSet {
         }
     }
 
-    /// Returns whether a flow may start no more requests, because too many of its requests have temporarily released their seats. Each flow
-    /// gets only a share of the limit on such requests.
+    /// Returns whether a flow may start no more requests, because too many of its running requests have temporarily given back their seats
+    /// (their units of concurrency). The number of such requests is limited, and one flow may use only a share of that limit.
     pub fn is_stalled(&self, flow: Flow) -> bool {
         !self.limits.is_exempt
             && !flow.is_loopback
@@ -202,7 +202,8 @@ impl QueueSet {
         }
     }
 
-    /// Returns whether a request for `seats` seats can start now. A request that needs more seats than its level has runs alone.
+    /// Returns whether a request that needs `seats` seats can start now. A request that needs more seats than its priority level has can
+    /// start only when no other request of that level is running.
     fn fits(&self, seats: usize) -> bool {
         let taken = self.executing.seats;
         self.limits.is_exempt || taken == 0 || taken + seats <= self.limits.seats

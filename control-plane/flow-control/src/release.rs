@@ -22,7 +22,7 @@ pub struct Seats(Arc<Held>);
 #[derive(Debug)]
 struct Held {
     ticket: Ticket,
-    /// The seats that the request acquired earlier, at another priority level.
+    /// The concurrency seats that the same request acquired earlier at another priority level, if any.
     outer: Option<Seats>,
 }
 
@@ -50,7 +50,8 @@ pub fn holds_seats() -> bool {
     SEATS.try_with(|_| ()).is_ok()
 }
 
-/// Releases this request's seats while it waits for another process, and returns once it has them again.
+/// Awaits `wait`, which depends on another process, and gives up this request's flow control seats in the meantime. Returns the result of
+/// `wait` once the request has its seats again.
 pub async fn release_while<T>(wait: impl Future<Output = T>) -> T {
     let mut wait = pin!(wait);
     if let Poll::Ready(outcome) = poll_fn(|cx| Poll::Ready(wait.as_mut().poll(cx))).await {

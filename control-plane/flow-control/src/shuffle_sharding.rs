@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shuffle_sharding_deals_every_set_of_queues_equally_often() {
+    fn shuffle_sharding_selects_every_combination_of_queues_equally_often() {
         let mut seen = BTreeMap::<_, usize>::new();
         for hash in 0..7 * 6 * 5 {
             *seen.entry(deal(hash, 7, 3)).or_default() += 1;

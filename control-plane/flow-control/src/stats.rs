@@ -188,8 +188,8 @@ impl Utilization {
     }
 }
 
-/// The state from which a priority level computes `Retry-After`. The value doubles while the level rejects three requests a second, and
-/// shrinks when it rejects fewer than one.
+/// The state from which a priority level computes the `Retry-After` header of its rejections. The header's value doubles while the level
+/// rejects at least three requests a second, and shrinks while it rejects fewer than one a second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RetryAfter {
     seconds: u16,
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_after_grows_under_overload_and_recovers() {
+    fn retry_after_doubles_while_requests_are_rejected_and_resets_after_a_quiet_period() {
         let mut retry = RetryAfter::default();
         let times = (0..1000).map(|n| Duration::from_millis(100 * n));
         let mut told: Vec<_> = times.map(|now| retry.after_rejection(now)).collect();

@@ -67,7 +67,8 @@ fn collection(request: &RequestDigest<'_>, namespace: &str) -> u64 {
 }
 
 impl StreamSeat {
-    /// Counts this stream among the watches that every write to its collection must notify.
+    /// Registers this stream as a watch of the collection that the request `watch` names. Flow control counts these watches per collection,
+    /// because every write to a collection must notify all of them.
     pub fn track(&mut self, watch: &RequestDigest<'_>) {
         self.collection.get_or_insert_with(|| {
             let key = collection(watch, watch.namespace);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn watcher_count_of_a_write_includes_watches_of_its_namespace_and_of_all_namespaces() {
+    fn watchers_affected_by_a_write_are_those_of_its_namespace_and_those_of_all_namespaces() {
         let streams = Streams::default();
         let pods = |namespace| RequestDigest {
             resource: "pods",

@@ -259,7 +259,8 @@ impl Effect {
 pub struct Step {
     pub effect: Effect,
     pub namespace: String,
-    /// The object's name, in the form of [`Change::object`].
+    /// The name of the object that this undo step concerns, as kubectl prints it, such as `deployment.apps/web`. [`Change::object`] uses
+    /// the same form.
     pub object: String,
     pub note: String,
     /// The reason why this undo step's write failed, if it did.
@@ -272,7 +273,8 @@ pub struct Failure {
     pub message: String,
     /// Whether the failure is transient, so that the same write may succeed later.
     pub transient: bool,
-    /// Whether even a partial undo must stop, because the failed object is a namespace or a CRD.
+    /// Whether this failure stops the undo even if a partial undo was requested. That is the case if the failed object is a namespace or a
+    /// CRD.
     #[serde(default)]
     pub fatal: bool,
 }
@@ -283,7 +285,7 @@ pub struct Failure {
 pub struct Plan {
     /// The oldest of the changes that are undone.
     pub change: Change,
-    /// The undone changes other than the oldest, in chronological order.
+    /// The changes that the undo reverts in addition to `change`, which is the oldest one. They are in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_changes: Vec<Change>,
     pub steps: Vec<Step>,
@@ -298,8 +300,10 @@ impl Plan {
         [&self.change].into_iter().chain(&self.more_changes)
     }
 
-    /// Returns the last step that cannot run until the deletion of its object has finished, if there is one. The last one is chosen because
-    /// a namespace or CRD comes first in the plan, but its deletion finishes only after those of the objects in later steps.
+    /// Returns the last step of the undo plan that must wait because its object is still being deleted, if there is one.
+    ///
+    /// The last such step is returned because it names the object whose deletion must finish first. A namespace or CRD comes earlier in the
+    /// plan, but its deletion finishes only after that of its objects.
     pub fn waits_for(&self) -> Option<&Step> {
         self.steps.iter().rfind(|step| step.effect == Effect::Wait)
     }

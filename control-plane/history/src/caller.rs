@@ -1,7 +1,7 @@
 //! Represents a request to the history API, and decides which journal entries its user may see.
 //!
-//! The API server has authorized only the request's URL. A request can reach entries of other scopes than the URL names, so each entry is
-//! authorized again.
+//! The API server has authorized only the request's URL. A request can also return entries about namespaces or resources that the URL does
+//! not name, so each entry is authorized separately.
 
 use std::collections::HashMap;
 
@@ -136,7 +136,7 @@ impl<'a> Caller<'a> {
                     .await)
     }
 
-    /// The entries that the user may see.
+    /// Returns those of the journal's `entries` that the calling user is authorized to see.
     pub async fn visible(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         let mut visible = Vec::new();
         for entry in entries {

@@ -15,7 +15,7 @@ pub(crate) struct Index {
     scopes: BTreeMap<Box<str>, BTreeMap<Suffix, Summary>>,
     /// The store watch that delivers the journal's changes. It is read only when the index is brought up to date, so a write wakes no task.
     watch: Box<dyn StoreWatch>,
-    /// The revision up to which the watch has been read.
+    /// The store revision up to which the journal's changes have been read from `watch` and added to the index.
     revision: Revision,
 }
 

@@ -35,7 +35,8 @@ pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcede
 /// entries, if all of them are as small as possible.
 pub(crate) const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
-/// The number of entries deleted per transaction. Each takes two operations, which stays within etcd's limit of 128.
+/// The number of journal entries that are deleted per transaction. Each entry takes two operations, so a transaction stays within etcd's
+/// limit of 128 operations.
 const DELETIONS_PER_TXN: usize = 64;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -51,9 +52,9 @@ pub(crate) struct Entry {
     pub namespace_uid: String,
     /// The UIDs of a deleted object's owners.
     pub owners: Vec<String>,
-    /// The number of objects that a deleted CRD had.
+    /// If this entry records the deletion of a CRD, the number of custom resources of that CRD that existed then.
     pub instances: usize,
-    /// The volume of a deleted claim.
+    /// The PersistentVolume that the object was bound to, if the entry records the deletion of a PersistentVolumeClaim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<FormerVolume>,
     pub states_bytes: u64,
@@ -65,7 +66,8 @@ impl Entry {
         suffix(now.as_microsecond(), rand::random())
     }
 
-    /// Returns the namespace in whose history the change is listed, or an empty string for the history of cluster-scoped objects.
+    /// Returns the namespace under which the journal lists this change, or an empty string if it is listed with the cluster-scoped objects.
+    /// A change of a Namespace object is listed under that namespace itself.
     pub fn scope(&self) -> &str {
         match self.change.group_resource() {
             NAMESPACES => &self.change.name,
@@ -108,7 +110,8 @@ pub(crate) fn all_entries() -> KeyRange {
     KeyRange::prefix([PREFIX, CHANGES].concat().as_bytes())
 }
 
-/// Returns the scope and the suffix in an entry's key.
+/// Splits the store key of a journal entry, which ends in `changes/SCOPE/SUFFIX`, into the scope and the suffix. The scope stands for the
+/// changed object's namespace, and the suffix identifies the entry.
 pub(crate) fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
     let path = str::from_utf8(key.get(PREFIX.len() + CHANGES.len()..)?).ok()?;
     path.split_once('/')
@@ -125,8 +128,8 @@ pub(crate) fn rows(entry: &Entry, states: Bytes) -> Vec<(Bytes, Bytes)> {
         .collect()
 }
 
-/// Reads the object's states before and after the change. Returns `None` if the entry has no states, was dropped meanwhile, or cannot be
-/// decrypted.
+/// Reads the copies of the object that the journal has stored for `entry`, from before and after the change. Returns `None` if the entry
+/// has no such copies, if it has been removed from the journal in the meantime, or if the copies cannot be decrypted.
 pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<States>, Status> {
     match store.get(&entry.states_key()).await {
         Ok((found, _)) => Ok(found.and_then(|found| States::decode(&found.value))),
@@ -159,7 +162,8 @@ pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Resul
     Ok(())
 }
 
-/// Reads entries page by page, all at one revision. They are not in the order of their IDs.
+/// A reader that returns the change journal's entries page by page, all from the same store revision. It does not return the entries in the
+/// order of their IDs.
 pub(crate) struct Scan<'a> {
     store: &'a dyn Store,
     ranges: Vec<KeyRange>,

@@ -65,16 +65,18 @@ pub enum Space {
     Enough,
     /// Space is low, so the journal stops growing. The next compaction may free enough.
     Scarce,
-    /// Space is almost exhausted, so the journal shrinks.
+    /// The store's free space is almost exhausted, so entries are deleted from the change journal to free space.
     Critical,
 }
 
 /// What the journal needs to know of the master on which it runs.
 pub trait Master: Send + Sync + 'static {
-    /// Returns the reason not to record changes now, if any. It is called before each entry, so it must be cheap.
+    /// Returns the reason why changes must not be recorded in the history journal right now, or `None` if they may be. It is called before
+    /// each journal entry, so it must be cheap.
     fn pause(&self) -> Option<Pause>;
 
-    /// Returns how much quota and disk space is left. It is called every few seconds, and whenever the journal has grown much.
+    /// Returns whether the space left in the store's quota and on its disk is enough, scarce or critical. It is called every few seconds,
+    /// and whenever the change journal has grown by a large amount.
     fn space(&self) -> Space;
 
     fn is_leader(&self) -> bool;

@@ -120,7 +120,8 @@ fn is_regenerated(resource: (&str, &str), object: &[u8]) -> bool {
     }
 }
 
-/// Returns whether an update is a real edit, and not in effect a status update or the renewal of a lock.
+/// Returns whether an update is a real edit of the object. It is not if it amounts to a status update, or only renews a leader-election
+/// lock in a ConfigMap or an Endpoints object.
 fn is_edit(write: &Write<'_>, before: &[u8], after: &[u8]) -> bool {
     // An eviction changes a pod's conditions and the status of its budget.
     if write.info.subresource == "eviction" || write.info.resource != write.kind.plural {

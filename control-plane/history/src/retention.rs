@@ -1,8 +1,8 @@
 //! Selects the entries to drop when the change journal is too large. It does no I/O.
 //!
-//! The largest namespaces lose their oldest entries first, so a busy namespace evicts only its own history. When no namespace has more than
-//! an eighth of the limit, the oldest entries overall are dropped: otherwise thousands of small, old namespaces would leave no room for
-//! today's deletion.
+//! The namespaces that use the most space lose their oldest entries first, so a busy namespace evicts only its own history. Once no
+//! namespace uses more than an eighth of the limit, the oldest entries of all namespaces are dropped. Otherwise the old entries of
+//! thousands of small namespaces could fill the journal and leave no room to record a new deletion.
 
 use std::collections::BinaryHeap;
 
@@ -14,7 +14,8 @@ pub(crate) struct Weighed {
     pub bytes: u64,
 }
 
-/// Returns the sorted IDs of the entries to drop to get within `limit`. `namespaces` holds the entries of each namespace.
+/// Returns the sorted IDs of the journal entries that must be dropped so that the journal's total size is at most `limit` bytes.
+/// `namespaces` holds one list of entries for each namespace.
 pub(crate) fn excess(mut namespaces: Vec<Vec<Weighed>>, limit: u64) -> Vec<u64> {
     let mut largest = BinaryHeap::new();
     for (at, entries) in namespaces.iter_mut().enumerate() {

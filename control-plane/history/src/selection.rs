@@ -21,7 +21,8 @@ pub(crate) struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    /// Builds the selection for the caller's request. Fails for a type that neither the API nor the journal knows.
+    /// Builds the filter that selects the change journal's entries for the caller's history request. Fails if the request names a resource
+    /// type that neither the API nor the journal knows.
     pub async fn of(caller: &mut Caller<'a>) -> Result<Self, Status> {
         let (host, query) = (caller.host, caller.query.clone());
         let kinds = host.kinds();
@@ -53,8 +54,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// Returns the journal scopes that can hold a match, or `None` for all. As with kubectl, the namespace is ignored for cluster-scoped
-    /// objects.
+    /// Returns the namespaces whose journal entries can match the query, or `None` if all namespaces can. An empty string stands for the
+    /// entries of cluster-scoped objects. As with kubectl, the query's namespace is ignored for cluster-scoped objects.
     fn scopes(&self) -> Option<BTreeSet<&str>> {
         let own = Some(self.namespace).filter(|name| !name.is_empty());
         let mut scopes = BTreeSet::new();
@@ -154,8 +155,8 @@ mod tests {
     use super::*;
     use crate::api::Change;
 
-    /// Returns a test selection of `objects` in `namespace`. Each object is given as `TYPE` or `TYPE/NAME`. The namespace's UID is set to
-    /// the string `"now"`.
+    /// Builds a `Selection` for tests, which selects the journal's changes to `objects` in `namespace`. Each object is given as `TYPE` or
+    /// `TYPE/NAME`. The current UID of the namespace is set to the placeholder `"now"`.
     fn selection(namespace: &'static str, objects: &[&str]) -> Selection<'static> {
         let table = KindTable::builtin();
         let kinds = ["secrets", "namespaces", "nodes"]
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn user_filter_also_matches_the_impersonator_except_for_writes_of_a_helm_chart() {
+    fn user_filter_also_matches_the_impersonating_user_unless_a_helm_account_is_impersonated() {
         let mut selection = selection("", &[]);
         selection.query.user = Some("admin".to_owned());
         for (user, impersonator, expected) in [
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn since_includes_its_time_and_before_excludes_its_id() {
+    fn since_filter_includes_changes_at_that_time_and_before_filter_excludes_that_change_id() {
         let mut selection = selection("", &[]);
         selection.query.since = Some(Timestamp::from_second(100).unwrap());
         selection.query.before = Some(7);

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use crate::api::Action;
 
-/// The size of the blocks that are compared to find the common suffix of two states.
+/// The size in bytes of the blocks in which an object's JSON before and after a change is compared, to find the suffix that both have in
+/// common.
 const BLOCK_BYTES: usize = 64;
 /// The metadata that users can change.
 pub(crate) const EDITABLE_METADATA: [&str; 4] =

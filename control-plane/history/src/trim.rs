@@ -13,15 +13,18 @@ use crate::{History, Pause, Space, journal};
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
-/// The time after a start or a clock jump during which no entry expires, because the clock may be wrong.
+/// The time after a start of the master or a jump of its clock during which no entry of the change journal expires, because the clock may
+/// be wrong.
 const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
 /// The divisor that is applied to the journal's size limit. A master trims the journal each time it has added `limit / FRACTION` bytes.
 /// While disk space is critically low, the whole journal is also shrunk to `limit / FRACTION` bytes.
 const FRACTION: u64 = 16;
 
 impl History {
-    /// Adds a recorded change to the byte count that triggers the next trim of the journal. `bytes` is the change's actual size in the
-    /// store. Its weight against the size limit is not used, because that can be several times larger and would cause that many more trims.
+    /// Adds the size of a newly recorded change to the byte count that triggers the next trim of the journal.
+    ///
+    /// `bytes` is the change's actual size in the store. The size with which the change counts against the journal's limit is not used
+    /// here. That size can be several times larger, and would cause several times as many trims.
     pub(crate) fn count_added(&self, bytes: u64) {
         let (before, step) = (self.added.fetch_add(bytes, Ordering::Relaxed), self.step());
         if before / step < (before + bytes) / step {

@@ -33,9 +33,9 @@ use targets::{Cause, Goal, Target};
 
 /// The number of objects that an undo handles concurrently, so that the store can sync their writes together.
 const CONCURRENT: usize = 16;
-/// The number of times that a step is retried after a conflict with a controller's write.
+/// The number of times that an undo retries its write to one object after a conflict with a controller's write.
 const CONFLICT_RETRIES: usize = 5;
-/// How long the garbage collector must have deleted no further object of a cascading deletion for that deletion to count as finished.
+/// The time without any further deletion by the garbage collector after which a cascading deletion counts as finished.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
 /// The part of an error message that identifies a rejection by a ResourceQuota. As in Kubernetes, admission errors have no specific
 /// `reason`, so this text and `MISSING_ACCOUNT` are searched for in the message.
@@ -64,7 +64,8 @@ pub(crate) async fn run(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result
     Ok(plan)
 }
 
-/// Returns, sorted, the entries that may be consequences of `changes` or that belong to the same objects.
+/// Returns the journal entries that are relevant to undoing `changes`, sorted: those that may be consequences of the changes, such as
+/// cascading deletions, and those about the same objects.
 async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, Status> {
     let changes = || changes.iter().map(|entry| &entry.change);
     let uids = HashSet::<_>::from_iter(changes().map(|change| &change.uid));
@@ -148,7 +149,8 @@ impl<'a> Undo<'a> {
         self.stages.iter().flatten()
     }
 
-    /// Returns this undo's entry for the object with the UID `uid`, if the undo's intended effect on that object is `goal`.
+    /// Returns the `Target` (an object that this undo acts on) with the UID `uid`. Returns `None` if there is none, or if the undo's
+    /// intended effect on it is not `goal`.
     fn target(&self, uid: &str, goal: Goal) -> Option<&Target> {
         let (stage, position) = *self.positions.get(uid)?;
         Some(&self.stages[stage][position]).filter(|target| target.goal == goal)
@@ -249,9 +251,11 @@ impl<'a> Undo<'a> {
         false
     }
 
-    /// Skips all writes of the undo in any namespace where it has both a conflict and objects to replace with earlier ones. Undoing only a
-    /// part is unsafe there: a newer object that stays, such as a claim, may depend on one that would be replaced, such as the Secret with
-    /// the password for its data.
+    /// Skips all of the undo's writes in a namespace if two things are true there: a step has a conflict, and the undo would delete an
+    /// object in order to restore an earlier one with the same name.
+    ///
+    /// A partial undo of such a namespace is unsafe. A newer object that stays, such as a claim, may depend on an object that would be
+    /// replaced, such as the Secret with the password for the claim's data.
     fn leave_out_mixed_namespaces(&self, steps: &mut [Step]) {
         let mut mixed = targets::namespaces_with_replacements(self.targets());
         let conflicts = steps.iter().filter(|step| step.effect == Effect::Conflict);

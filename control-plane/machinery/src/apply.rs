@@ -87,7 +87,8 @@ pub struct FieldManager<'a, T> {
     pub object_type: T,
     /// The request's `apiVersion`.
     pub api_version: &'a str,
-    /// The manager's name: `fieldManager`, or the first part of the user agent for writes that need not name one.
+    /// The field manager's name. It is the request's `fieldManager` parameter, or the first part of the user agent for a write that may
+    /// omit that parameter and does so.
     pub manager: &'a str,
     /// The subresource that is written, or empty for the object itself.
     pub subresource: &'a str,
@@ -103,7 +104,7 @@ pub struct FieldManager<'a, T> {
 /// A field that an apply would change and another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The owner as messages name it: `"kubectl" using apps/v1`.
+    /// The field manager that owns the conflicting field, as error messages name it, such as `"kubectl" using apps/v1`.
     pub manager: String,
     /// The path of the field, such as `.spec.replicas`.
     pub path: String,
@@ -292,8 +293,9 @@ fn allow_last_applied(
 
 /// Returns the initial field owners of an object that has no `managedFields` yet.
 ///
-/// If it has kubectl's last-applied annotation, kubectl owns the fields listed there and nobody owns the rest. The server or a controller
-/// set those (a job's selector, a pod's token volume), and they must survive an apply that takes over all fields.
+/// If the object has kubectl's last-applied annotation, kubectl owns the fields listed there, and nobody owns the other fields. Those other
+/// fields were set by the server or a controller, such as a Job's selector or a pod's token volume. They must survive an apply that takes
+/// over all fields.
 fn first_owners(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
@@ -317,7 +319,8 @@ fn first_owners(
     Ok(managers)
 }
 
-/// Returns the configuration in kubectl's last-applied annotation, if it fits the request's version.
+/// Returns the configuration in kubectl's last-applied annotation on `live`. Returns `None` unless that configuration has the request's API
+/// version and matches the object's type.
 fn last_applied(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Option<Value> {
     let text = live
         .pointer("/metadata/annotations")?

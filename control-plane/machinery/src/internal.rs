@@ -43,7 +43,8 @@ pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Va
     print(go_type, value.into(), None)
 }
 
-/// Returns the diff of two values of an internal type, which upstream appends to the message of a rejected update.
+/// Returns the diff between `old` and `new` that upstream appends to the message of a rejected update. As upstream does, it shows both
+/// values in the form of the API server's internal Go type `go_type`.
 pub fn internal_diff<'v>(
     go_type: &str,
     old: impl Into<Option<&'v Value>>,
@@ -53,7 +54,8 @@ pub fn internal_diff<'v>(
     diff::unified(&text(old.into()), &text(new.into()))
 }
 
-/// Returns whether `go_type` is a type code that [`as_internal`] knows.
+/// Returns whether `go_type` names one of upstream's internal types that [`as_internal`] can format, such as `[]core.Toleration`.
+/// One-letter codes for scalar types count too.
 pub fn is_internal_type(go_type: &str) -> bool {
     match go_type.trim_start_matches(['*', '[', ']', '{', '}']) {
         name if name.contains('.') => table().contains_key(name),
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_in_the_internal_types_table_is_defined() {
+    fn every_field_type_in_the_table_of_upstreams_internal_go_types_is_itself_a_known_type() {
         for (name, fields) in table() {
             for field in fields {
                 assert!(is_internal_type(field.go_type), "{name}.{}", field.name);

@@ -86,9 +86,10 @@ pub struct SelectableField {
 /// Selects which of upstream's three error messages a kind uses to reject an unsupported field selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldSelectorErrors {
-    /// The message for kinds that can be selected only by metadata fields.
+    /// Selects upstream's error message for an unsupported field selector on a kind whose only selectable fields are in its metadata.
     OnlyMetadata,
-    /// The message for kinds that have selectable fields of their own.
+    /// An unsupported field selector is rejected with the error message that upstream uses for kinds that have selectable fields besides
+    /// those in `metadata`.
     NotSupported,
     /// The error message for an unsupported field also names the kind, as upstream's message does for `Job`.
     NotSupportedForKind,
@@ -100,7 +101,8 @@ impl Kind {
         self.versions.iter().any(|v| v == version)
     }
 
-    /// Returns whether a cluster with `features` serves this kind. A kind with a gate also needs a version whose schema has it.
+    /// Returns whether a cluster with `features` serves this kind. If the kind has a feature gate, the gate must be enabled, and the schema
+    /// of the cluster's Kubernetes version must have the kind.
     pub fn is_served(&self, features: Features) -> bool {
         self.gate.is_none_or(|gate| {
             let schema = Schema::of(features.version());

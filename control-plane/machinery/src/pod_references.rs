@@ -59,7 +59,8 @@ fn is_ephemeral_claim(pod: &Value, name: &str) -> bool {
     })
 }
 
-/// Whether a node that mounts the volume needs the Secret for it.
+/// Returns whether the PersistentVolume `volume` refers to the Secret `name` in `namespace` in a field that a node needs in order to mount
+/// it. Secrets that only the driver's controller uses do not count.
 pub fn volume_names_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let claim_namespace = volume.text(&["spec", "claimRef", "namespace"]);
     VOLUME_SECRETS.any(volume, &mut |secret| {

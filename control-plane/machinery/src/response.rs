@@ -78,7 +78,7 @@ impl<'a> ListResponse<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the input is not a list, or has more items than a request may hold values.
+    /// Fails if the input is not a list, or if its number of items exceeds the limit on the number of JSON values in a request.
     pub fn parse(json: &'a [u8]) -> Result<Self, ResponseError> {
         if !json.trim_ascii_start().starts_with(b"{") {
             return Err(ResponseError::NoObject);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn json_value_count_is_limited_for_each_list_item_and_so_is_the_number_of_items() {
+    fn limit_on_json_values_applies_per_list_item_and_also_to_the_number_of_items() {
         let values = |count| format!("[{}0]", "0,".repeat(count));
         let item = format!(r#"{{"x": {}}}"#, values(MAX_VALUES / 2));
         let list = format!(r#"{{"items": [{item}, {item}]}}"#);

@@ -1,7 +1,7 @@
-//! Looks into an object's JSON without parsing it: where metadata begins, a field's value, the labels.
+//! Finds parts of an object's JSON without parsing it, such as the start of the metadata, the value of a field, or the labels.
 //!
-//! The input comes from the store, so it is well-formed; on anything else every function just returns `None`. One pass,
-//! no allocation except for strings that hold escapes.
+//! The input comes from the store, so it is well-formed. On malformed input, every function just returns `None`. Each function makes one
+//! pass over the input, and allocates only for strings that contain escapes.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -284,7 +284,7 @@ mod tests {
         }
 
         #[test]
-        fn scanned_list_items_end_where_a_json_parser_ends_them(texts in proptest::collection::vec("[a-z#\"\\\\{}\\[\\]é]{0,50}", 0..5)) {
+        fn scanning_a_json_list_finds_the_same_items_as_parsing_it(texts in proptest::collection::vec("[a-z#\"\\\\{}\\[\\]é]{0,50}", 0..5)) {
             let list: Vec<Value> = texts.iter().flat_map(|text| [json!(text), json!({text: [text, 1]})]).collect();
             for json in [format!("{}", json!(list)), format!("{:#}", json!(list))] {
                 let found: Vec<Value> = items(json.as_bytes()).filter_map(crate::parse_stored).collect();

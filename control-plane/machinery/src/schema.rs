@@ -158,7 +158,8 @@ pub struct Field {
     pub patch_strategy: Option<&'static str>,
     /// The field's `x-kubernetes-patch-merge-key`.
     pub patch_merge_key: Option<&'static str>,
-    /// Go structs that this field is inlined from, outermost first, as `Name:protobuf-number`, comma-separated.
+    /// The embedded Go structs through which this field is inlined into its parent in JSON, if any. They are listed outermost first and
+    /// separated by commas, each as `Name:protobuf-number`.
     pub inlined: Option<&'static str>,
     /// The name of the field's type in upstream's Go source, if that name cannot be derived from `ty`.
     pub go_type: Option<&'static str>,

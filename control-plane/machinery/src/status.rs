@@ -40,7 +40,8 @@ pub struct Status {
     pub message: String,
     /// The details of the affected object and of the causes.
     pub details: Option<Box<StatusDetails>>,
-    /// `metadata.continue`: a token with which a list can be continued, although it is then no longer consistent.
+    /// The field `metadata.continue` of the error for an expired continue token. It holds a new token with which the client can fetch the
+    /// rest of the list, although that rest is not consistent with the earlier pages.
     pub continue_token: Option<Box<str>>,
 }
 
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_status_lists_every_cause() {
+    fn status_with_the_reason_invalid_lists_every_field_error_as_a_cause() {
         let root = FieldPath::root("spec");
         let errors = vec![
             FieldError::required(&root.child("containers"), ""),

@@ -220,7 +220,8 @@ fn discard_nulls(value: &mut Value) {
     }
 }
 
-/// Removes everything that is marked with a directive. Returns `false` if `value` itself is marked.
+/// Removes from `value` every nested object that has a `$patch` directive. Returns `false` if `value` itself has such a directive, so that
+/// the caller must remove it.
 fn remove_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(map) => {

@@ -1,7 +1,7 @@
-//! The differences between the supported versions of Kubernetes, and between the states of their feature gates.
+//! The differences between the supported versions of Kubernetes, and those that depend on whether a feature gate is on.
 //!
-//! The tables in `data/` hold all versions, and name the gate of each field. A field of another version is an unknown field. A field whose
-//! gate is off is decoded, and then dropped.
+//! The tables in `data/` describe all versions, and name the feature gate of each field. A field that exists only in another version is
+//! treated as an unknown field. A field whose gate is off is decoded, and then dropped.
 
 mod disabled;
 mod lines;
@@ -16,12 +16,13 @@ pub use disabled::DisabledFields;
 pub(crate) use lines::{all_lines, lines_of};
 pub use unavailable::{Change, StaleFields, unavailable};
 
-/// Returns whether this process has the behavior that upstream introduced in `version` without a feature gate.
+/// Returns whether this process serves Kubernetes `version` or a later one. It is used for behavior that upstream introduced in `version`
+/// without a feature gate.
 pub fn since(version: KubernetesVersion) -> bool {
     features::current().version() >= version
 }
 
-/// A value for each supported version, which is computed when it is first needed.
+/// One value for each supported Kubernetes version. Each is computed when it is first needed.
 pub(crate) struct PerVersion<T>([OnceLock<T>; KubernetesVersion::SUPPORTED.len()]);
 
 impl<T> PerVersion<T> {

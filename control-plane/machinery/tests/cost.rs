@@ -20,7 +20,7 @@ use counting::{Memory, measure};
 use documents::DOCUMENTS;
 use serde_json::{Value, json};
 
-/// The peak memory allowed per byte of input, on top of `PEAK_IN_ANY_CASE`.
+/// The peak memory, in bytes, that is allowed for each byte of input, in addition to the fixed allowance `PEAK_IN_ANY_CASE`.
 const PEAK_FOR_A_BYTE: usize = 120;
 const PEAK_IN_ANY_CASE: usize = 4 << 20;
 /// The factor, in tenths, by which memory use may grow when the input is four times as large.

@@ -90,7 +90,7 @@ pub(super) fn write_all(files: &[(&Path, &[u8], u32)]) -> Result<(), PkiError> {
     replace().map_err(|failed: atomic_file::Error| error("write", &failed.path)(failed.source))
 }
 
-/// Removes the certificates in `dir` that are not of a CA.
+/// Removes all certificate files in `dir` except those of CAs.
 pub fn remove_leaves(dir: &Path) -> Result<(), PkiError> {
     for entry in fs::read_dir(dir).map_err(error("read", dir))? {
         let path = entry.map_err(error("read", dir))?.path();

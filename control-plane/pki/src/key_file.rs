@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_pem_form_of_a_key_verifies_its_tokens() {
+    fn token_is_verified_by_its_key_given_as_a_pem_certificate_public_key_or_private_key() {
         let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let key = made.signing_key;
         let sec1 = pkcs8_as_sec1(&key.serialize_pem()).expect("a P-256 key");

@@ -169,7 +169,8 @@ struct Shared {
 
 #[derive(Default)]
 struct Issued {
-    /// The profiles of the client certificate and the serving certificate of this machine's node.
+    /// The descriptions (subject, names and key usages) from which the client certificate and the serving certificate of this machine's
+    /// node are issued.
     node: Option<[Profile; 2]>,
     /// The admin kubeconfig files, each with the API server URL that is written into it.
     kubeconfigs: Vec<(KubeconfigFile, String)>,
@@ -215,7 +216,7 @@ impl Pki {
         self.renew(SystemTime::now()).map(drop)
     }
 
-    /// Reissues the certificates that are due for renewal. Returns the time of the next call.
+    /// Reissues the certificates that are due for renewal. Returns the time at which this function should be called again.
     pub fn renew(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
         let Shared {
             dir,

@@ -79,7 +79,7 @@ fn leaf_certificate_is_reissued_when_due_for_renewal_or_its_contents_are_outdate
 }
 
 #[test]
-fn renewal_that_cannot_be_written_keeps_the_old_pair_and_is_reported() {
+fn certificate_renewal_that_cannot_be_written_fails_and_keeps_the_old_certificate_and_key() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let before = pki.admin().expect("admin");
@@ -96,7 +96,7 @@ fn renewal_that_cannot_be_written_keeps_the_old_pair_and_is_reported() {
 /// Checks that certificates that were renewed while the clock was wrong are also valid for a correct clock. Each case lists the clock's
 /// error in days at successive renewals.
 #[test]
-fn certificates_issued_with_a_wrong_clock_are_valid_for_a_correct_clock() {
+fn certificates_issued_while_the_clock_is_wrong_are_still_valid_at_the_real_time() {
     let real = SystemTime::now();
     let at = |days: i64| {
         let off = Duration::from_secs(days.unsigned_abs() * 86_400);

@@ -170,7 +170,7 @@ impl Cluster {
         topology
     }
 
-    /// Returns the number of pods of the group on each node.
+    /// Returns, for each node, the number of its pods that match the namespaces and selectors of `group`.
     pub fn counts(&self, group: &Group) -> Arc<Counts> {
         let mut indexes = self.indexes.borrow_mut();
         if let Some(counts) = indexes.groups.get(group) {
@@ -195,7 +195,8 @@ impl Cluster {
         counts
     }
 
-    /// Returns the required anti-affinity terms of existing pods that select `pod`, each with the number of such pods per node.
+    /// Returns the required anti-affinity terms of existing pods that match `pod`. Each term comes with the number of existing pods on each
+    /// node that have this term.
     pub fn against(&self, pod: &PodInfo) -> Vec<(Term, Arc<Counts>)> {
         let indexes = self.indexes.borrow();
         let terms = indexes.anti_affinity.candidates(pod.labels());
@@ -205,7 +206,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns the weighted affinity terms of existing pods that select `pod`, each with the number of such pods per node.
+    /// Returns the weighted pod affinity terms of existing pods that match `pod`. Each term comes with the number of existing pods on each
+    /// node that have this term.
     pub fn weighted_terms(&self, pod: &PodInfo) -> Vec<(WeightedTerm, Arc<Counts>)> {
         let indexes = self.indexes.borrow();
         let weighted_terms = indexes.weighted_terms.candidates(pod.labels());
@@ -279,7 +281,8 @@ impl Cluster {
         }
     }
 
-    /// Counts the pod on its node; moves it if it was counted elsewhere.
+    /// Records in the scheduler's cache that the pod is assigned to `node`. If the cache had the pod on another node, the pod is removed
+    /// from there.
     pub fn add_pod(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.remove_pod(&pod.key);
         if self.id_of(node).is_none() {

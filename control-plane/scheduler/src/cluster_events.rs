@@ -16,7 +16,7 @@ impl ClusterEvents {
     pub const NODE_ALLOCATABLE: Self = Self(1 << 3);
     /// Any event of a node: it was added, or its labels, taints or allocatable resources changed.
     pub const NODE: Self = Self(0b1111);
-    /// A pod left a node, or now requests less of it.
+    /// A pod left a node, or now requests less of the node's resources.
     pub const POD_DELETED: Self = Self(1 << 4);
     /// A pod was assigned to a node.
     pub const POD_ASSIGNED: Self = Self(1 << 5);

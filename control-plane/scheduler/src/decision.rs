@@ -190,7 +190,8 @@ fn find_nodes<'a>(
     Ok((extended(feasible)?, examined))
 }
 
-/// Evaluates nodes until enough of them fit. Returns the feasible nodes and the number of nodes evaluated.
+/// Runs the filters on the nodes, beginning at position `start`, until enough nodes fit the pod. Returns the feasible nodes and the number
+/// of nodes that were evaluated.
 fn feasible_nodes<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,

@@ -33,7 +33,8 @@ pub struct EquivalenceClass {
     /// A representative pod of the class.
     pod: Arc<PodInfo>,
     args: Arc<Args>,
-    /// The cached results, indexed by node ID. `None` if this class caches nothing.
+    /// The cached filter and score results for the pods of this equivalence class, indexed by node ID. It is `None` if results are not
+    /// cached for these pods.
     nodes: Option<Vec<CachedResult>>,
     /// The reason why no node fit the pods of this equivalence class, preceded by the version number of the scheduler's cluster state for
     /// which that result is valid.

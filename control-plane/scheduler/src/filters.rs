@@ -16,7 +16,7 @@ use crate::profile::Profile;
 pub struct Filters<'a> {
     /// The prepared filters. Node-local filters, which read only the pod and one node, come first.
     rows: Vec<(&'static Filter, NodeFilter<'a>)>,
-    /// The number of node-local filters at the start of `rows`.
+    /// The number of filters at the start of `rows` that read only the pod and the one node under test, and nothing else in the cluster.
     local: usize,
     /// If set, the only nodes that can be feasible.
     pub only: Option<BTreeSet<String>>,
@@ -87,7 +87,8 @@ impl<'a> Filters<'a> {
         rows.all(|(_, check)| check(node).is_ok())
     }
 
-    /// Returns whether only node-local filters apply to the pod.
+    /// Returns whether all filters that apply to the pod read only the pod and the one node under test, and no PreFilter has restricted the
+    /// set of nodes.
     pub fn are_local(&self) -> bool {
         self.local == self.rows.len() && self.only.is_none()
     }

@@ -116,7 +116,8 @@ impl<'a> PreFilterResult<'a> {
     }
 }
 
-/// A PreEnqueue plugin. A pod that it holds back waits without a condition or an event.
+/// A PreEnqueue plugin. If it keeps a pod out of the scheduling queue, the scheduler sets no condition on that pod and records no Event for
+/// it.
 pub struct PreEnqueue {
     pub name: &'static str,
     /// The cluster events after which the plugin may admit the pod, in addition to changes of the pod itself.
@@ -137,7 +138,7 @@ pub struct Filter {
 pub enum Normalize {
     /// The raw scores are already in range.
     AsIs,
-    /// The scores are scaled so that the highest becomes the maximum.
+    /// The raw scores are scaled proportionally, so that the highest of them becomes [`MAX_SCORE`].
     HighestIsBest,
     /// The scores are scaled and reversed, so that 0 becomes the maximum and the highest becomes 0.
     LowestIsBest,
@@ -210,7 +211,8 @@ pub struct PostFilterResult {
     pub task: Option<Task>,
 }
 
-/// A PostFilter plugin, as an entry in its table. Once one plugin acts, the later ones are not run.
+/// The name and the function of a PostFilter plugin, as listed in the table of these plugins. Once one plugin acts on the unschedulable
+/// pod, the later plugins are not run.
 pub struct PostFilter {
     pub name: &'static str,
     pub run: for<'a> fn(Cycle<'a>, &Filters<'a>, &Diagnosis<'a>) -> PostFilterResult,

@@ -18,9 +18,10 @@ pub struct Inbox<S> {
     state: Mutex<S>,
     mail: Mutex<Mail<S>>,
     arrived: Condvar,
-    /// Notified when a change is sent. It has the same purpose as `arrived`, but is used while the state's owner is also awaiting a future.
+    /// Notified when a change is sent to the inbox. The thread that owns the state waits on it, instead of on the condition variable
+    /// `arrived`, when it also has to await another future.
     sent: Notify,
-    /// Notified when the owner takes the state to work on it.
+    /// Notified each time that the state is locked through `current`, after the queued changes have been applied.
     taken: Notify,
 }
 
@@ -91,7 +92,7 @@ impl<S> Inbox<S> {
         }
     }
 
-    /// Blocks the owner until a change is sent or the deadline passes.
+    /// Blocks the thread that owns the state until another thread sends a change to the inbox, or until the deadline passes.
     pub fn wait(&self, deadline: Instant) {
         let mut mail = self.mail.lock();
         self.arrived
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn blocked_inbox_owner_applies_changes_but_answers_no_ping() {
+    fn thread_blocked_in_apply_until_applies_queued_changes_but_does_not_answer_a_ping() {
         let (inbox, seen) = (Inbox::new(0_usize), Cell::new(0));
         let mut ping = pin!(inbox.ping());
         for _ in 0..2 * BACKLOG {

@@ -14,7 +14,8 @@ use crate::topology::{NodeId, Topology};
 
 /// The maximum number of topology keys whose domains are cached.
 const TOPOLOGIES_LIMIT: usize = 64;
-/// The maximum number of pod groups whose counts are kept. The least recently used is evicted first.
+/// The maximum number of pod sets ([`Group`]s), each defined by namespaces and label selectors, for which the number of pods on each node
+/// is cached. The least recently used set is evicted first.
 const GROUPS_LIMIT: usize = 1024;
 
 /// A set of pods, defined by namespaces and selectors, that is counted per node.

@@ -1,15 +1,15 @@
 //! scheduler: decides on which node each pod runs, and binds it there through the API.
 //!
-//! The decision is pure (`decision` and `plugins/`: pod and cluster in, node or reasons out). `cache` mirrors what the
-//! decision needs, `queue` holds what waits, `state` has both. Effects are in `scheduler`, in `binding` and `failure`
-//! (what follows a decision), and in the tasks that plugins ask for. A plugin is one file and one row in `plugins.rs`;
-//! `framework` says what a row is. It knows the API through `api-client` only. Only `extenders` has effects within a decision.
+//! The decision (`decision` and `plugins/`) does no I/O, except in `extenders`. It takes a pod and the cluster's state, and returns a node
+//! or the reasons why none fits. `cache` mirrors the objects that the decision needs, `queue` holds the waiting pods, and `state` combines
+//! both. I/O happens in `scheduler`, in `binding` and `failure`, which follow a decision, and in the tasks that plugins ask for. Each
+//! plugin has one file and one entry in the table in `plugins.rs`, and `framework` defines the type of those entries. The crate accesses
+//! the API only through `api-client`.
 //!
-//! One thread decides. Informers and bindings run elsewhere, and send it their changes (`inbox`).
-//! No decision looks at all pods: the number of pods that a selector
-//! matches on each node is kept current (`selections`), and the results of node-local plugins are reused for equivalent pods until
-//! the node changes (`equivalence_cache`). An unschedulable pod waits for an event that a rejecting plugin has registered
-//! (`cluster_events`).
+//! One thread makes all decisions. Informers and bindings run on other threads, and send it their changes (`inbox`). No decision looks at
+//! all pods: the number of pods that a selector matches on each node is kept current (`selections`), and the results of node-local plugins
+//! are reused for equivalent pods until the node changes (`equivalence_cache`). An unschedulable pod waits for one of the cluster events
+//! that the plugins which rejected it have registered (`cluster_events`).
 //!
 //! Upstream: `pkg/scheduler`.
 

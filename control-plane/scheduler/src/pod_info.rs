@@ -34,7 +34,8 @@ pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 pub struct PodInfo {
     pub key: ObjectKey,
     pub uid: String,
-    /// The Pod object. Once the pod is bound, only its claims and disks are kept, because they affect other pods.
+    /// The Pod object. Once the pod is bound, this copy is reduced to its PersistentVolumeClaim and disk volumes, which are kept because
+    /// they affect the scheduling of other pods.
     pub pod: Arc<Pod>,
     pub generation: Option<i64>,
     labels: Arc<Labels>,
@@ -288,7 +289,7 @@ mod tests {
     use crate::storage::claims_of;
 
     #[test]
-    fn assigned_pod_keeps_only_the_fields_that_affect_other_pods() {
+    fn scheduler_keeps_only_those_fields_of_an_assigned_pod_that_affect_other_pods() {
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "ephemeral": {}},
 {"name": "c", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "d", "gcePersistentDisk": {"pdName": "d"}}]);
         let pod = json!({"metadata": {"namespace": "ns", "name": "p", "labels": {"a": "b"}}, "spec": {"volumes": volumes}});

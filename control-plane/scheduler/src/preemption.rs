@@ -25,7 +25,8 @@ use crate::node_info::NodeInfo;
 
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
-/// Finds the node where preemption does the least harm.
+/// Runs preemption for a pod that fits on no node. Returns the best node on which evicting other pods makes room, with the task that evicts
+/// them, or else a message that says why preemption does not help.
 pub fn run<'a>(
     cycle: Cycle<'a>,
     filters: &Filters<'a>,

@@ -49,7 +49,7 @@ impl Backoff {
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub pod: Arc<PodInfo>,
-    /// The time when the pod was queued, last failed, or was moved back.
+    /// The time when the pod was queued, last failed to be scheduled, or was last moved behind the ready pods of other namespaces.
     since: Instant,
     /// The number of scheduling attempts for the pod.
     pub tries: u32,
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn woken_pods_in_backoff_yield_to_ready_pods_and_are_tried_early_at_a_limited_rate() {
+    fn requeued_pods_in_backoff_are_tried_only_after_ready_pods_and_at_a_limited_rate() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |milliseconds| now + Duration::from_millis(milliseconds);
         for name in ["a", "b", "c"] {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_does_not_overtake_pods_that_arrived_before_its_failure() {
+    fn retried_pod_is_queued_behind_pods_that_arrived_before_its_attempt_failed() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |seconds| now + Duration::from_secs(seconds);
         queue.add(pod("failing", 0), now);
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn updating_a_pod_does_not_undo_its_move_to_the_back_of_the_queue() {
+    fn pod_that_was_moved_to_the_back_of_the_queue_stays_there_when_it_is_updated() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |seconds| now + Duration::from_secs(seconds);
         let other = json!({"metadata": {"namespace": "other", "name": "other"}});

@@ -34,11 +34,13 @@ use crate::state::{Decision, State};
 
 /// The maximum number of concurrent bindings.
 const BINDINGS_LIMIT: usize = 64;
-/// The time after which the scheduling loop counts as stalled if it has not been ready for a decision.
+/// How long the scheduling loop may take to answer a health probe before it counts as stalled. The loop answers between two scheduling
+/// decisions.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the scheduling loop is probed for a stall, and the longest time that it sleeps.
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
-/// How long the end of a leadership term waits for a decision in progress. Its binding would be fenced anyway.
+/// How long the scheduler waits for a scheduling decision in progress when this master's leadership ends. Waiting longer is unnecessary,
+/// because the store would reject the resulting binding as a write from an ended leadership term.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const PANIC_FIX: &str =
     "correct or delete the object that it names, and report the bug with the log";
@@ -47,11 +49,11 @@ const PANIC_FIX: &str =
 pub struct Shared {
     state: Inbox<State>,
     panics: Panics,
-    /// The lengths of the queues as the loop last saw them.
+    /// The name and the length of each scheduling queue, as the scheduling loop last recorded them.
     pub pending: Mutex<[(&'static str, usize); 4]>,
     /// The clients and settings for the scheduler's own work, which belongs to no scheduling profile.
     pub handle: Handle,
-    /// The handle of each profile, by scheduler name.
+    /// The clients and plugin arguments of each scheduler profile, keyed by scheduler name.
     pub by_profile: HashMap<&'static str, Handle>,
     pub pods: Informer<Pod>,
     pub bindings: Arc<Semaphore>,
@@ -140,7 +142,8 @@ async fn run_loop(
 }
 
 impl Shared {
-    /// Queues a change of the state that concerns one object. The caller does not wait for a decision under way.
+    /// Queues `apply`, which changes the scheduler's state for the object with this `kind` and `key`. It returns at once, even while a
+    /// scheduling decision is in progress.
     pub fn update(
         self: &Arc<Self>,
         kind: &'static str,

@@ -43,7 +43,8 @@ impl Counts {
     }
 }
 
-/// A key with a label selector, by which `Selections` indexes it.
+/// A type that can be a key in `Selections`. Each key has a label selector, and `Selections` indexes the keys by the labels of their
+/// selectors.
 pub trait Selects: Clone + Eq + Hash {
     fn selector(&self) -> &Selector;
 }
@@ -135,7 +136,8 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Adds `by` to the selection's pod count on the node. A selection exists as long as it has any pods.
+    /// Adds `by` to the number of pods on `node` that are counted for the pod selector `key`. The selector's entry is created if needed,
+    /// and removed once it counts no pods.
     pub fn add(&mut self, key: &K, node: NodeId, by: i64) {
         if !self.numbers.contains_key(key) {
             self.insert(key.clone(), Arc::default());

@@ -19,7 +19,8 @@ use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Queue, Waiting};
 
-/// The duration above which a decision counts as slow, so that the pods of other namespaces go first.
+/// The duration above which a scheduling decision counts as slow. After a slow decision for a pod, the pods of other namespaces are
+/// scheduled before further pods of that pod's namespace.
 const SLOW_DECISION: Duration = Duration::from_millis(100);
 
 /// The scheduler's state: its view of the cluster and its queue of pods.
@@ -29,7 +30,8 @@ pub struct State {
     pub queue: Queue,
     pub profiles: Profiles,
     equivalence_cache: EquivalenceCache,
-    /// The position at which the next search begins, which rotates the order in which nodes are evaluated.
+    /// The position in the list of nodes at which the next search for feasible nodes begins. It advances, so that not every pod evaluates
+    /// the same nodes first.
     start: usize,
     /// The namespace of the pod that was scheduled last, if its scheduling cycle was slow. The pods of that namespace are then moved back
     /// in the queue.

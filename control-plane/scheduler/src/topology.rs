@@ -1,4 +1,5 @@
-//! Topology domains: the groups of nodes that share the value of one label, numbered.
+//! Topology domains, which are the groups of nodes that have the same value for one label. This module gives each domain a number, and maps
+//! each node to its domain.
 
 use std::collections::HashMap;
 

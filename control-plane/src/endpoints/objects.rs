@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn each_master_port_has_a_slice_and_the_kubernetes_slice_always_exists() {
+    fn each_api_server_port_has_an_endpoint_slice_and_one_slice_is_always_named_kubernetes() {
         let mut held = Vec::new();
         let mut check = |masters: &str, expect: &str, left: &str| {
             let wanted = slices(&parsed(masters), &held);

@@ -16,9 +16,10 @@ pub(super) const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies
 /// A function that builds an update from an object's JSON and from whether the object was deleted.
 type Parse = fn(&[u8], bool) -> serde_json::Result<Update>;
 
-/// A change of the state that must be sent to the nodes.
+/// A change of the NetworkPolicies, pods or namespaces that must be sent to the nodes.
 pub(super) enum Change {
-    /// Incremental updates. Policies come last, because they may depend on the pods.
+    /// Incremental updates to the state that the nodes have. Updates of NetworkPolicies come last in the list, because they may depend on
+    /// the updates of pods.
     Updates(Vec<Update>),
     Everything,
 }

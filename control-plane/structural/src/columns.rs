@@ -24,7 +24,8 @@ pub struct PrinterColumn {
     pub priority: i32,
 }
 
-/// The columns of a version: the object's name, then what the CRD declares, or its age.
+/// The Table columns of one version of a CRD. The first column is the object's name. It is followed by the CRD's `additionalPrinterColumns`
+/// or, if there are none, by the object's age.
 #[derive(Debug, Clone)]
 pub struct Columns {
     headings: Box<[PrinterColumn]>,

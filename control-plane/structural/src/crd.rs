@@ -69,7 +69,7 @@ pub struct Crd {
     pub group: Box<str>,
     /// The names under which the resource is served: the accepted names, or the requested ones until any are accepted.
     pub names: Names,
-    /// `status.acceptedNames`: the names that other CRDs of its group cannot use.
+    /// The CRD's `status.acceptedNames`: the names that it has claimed, and that other CRDs of the same group therefore cannot use.
     pub accepted: Names,
     pub namespaced: bool,
     /// The CRD's versions in discovery order, the preferred one first. Some may be neither served nor stored.
@@ -195,7 +195,8 @@ fn selectable(path: &str) -> SelectableField {
     }
 }
 
-/// Builds the default deprecation warning of a version. It recommends the best served version, if there is a better one.
+/// Builds the default deprecation warning for the CRD version `name`. If `all` has served versions of a higher priority that are not
+/// deprecated, the warning recommends the one with the highest priority.
 fn default_warning(group: &str, name: &str, kind: &str, all: &[Value]) -> String {
     let mut warning = format!("{group}/{name} {kind} is deprecated");
     let better = all

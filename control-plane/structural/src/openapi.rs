@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn openapi_v3_publishes_the_whole_schema() {
+    fn openapi_v3_schema_of_a_crd_includes_its_int_or_string_fields_and_embedded_resources() {
         let found = published(
             json!({"type": "object", "properties": {
                 "port": {"description": "A port.", "x-kubernetes-int-or-string": true},

@@ -93,7 +93,8 @@ impl Scale {
         FieldSet::of_fields(&[steps(&self.spec_replicas_path).as_slice()])
     }
 
-    /// Returns whether the value at `path` is one of the subresource's values, contains one, or is within one.
+    /// Returns whether the `scale` subresource depends on the field at `path`. It does if that field is the desired replica count, the
+    /// current replica count or the label selector, or if it contains one of them or is inside one of them.
     pub(crate) fn reads(&self, path: &[&str]) -> bool {
         [&self.spec_replicas_path, &self.status_replicas_path]
             .into_iter()

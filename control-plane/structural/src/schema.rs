@@ -163,7 +163,8 @@ impl Schema {
         lists::check_unique(object, self.node(), &path::OBJECT, errors);
     }
 
-    /// Validates the schema's defaults against the schema. `schema` is the source that this was compiled from.
+    /// Validates each default value in the schema against the part of the schema that declares it. `schema` is the source from which `self`
+    /// was compiled. With `require_pruned`, a default that pruning would change is an error too.
     pub(crate) fn check_defaults(
         &self,
         schema: Props<'_>,

@@ -164,7 +164,8 @@ impl Version {
     }
 }
 
-/// Returns whether an error prevents the evaluation of rules, because the object's values may then not be what the rules expect.
+/// Returns whether this schema validation error prevents the evaluation of the CRD's CEL rules. After such an error, the object's values
+/// may not have the form that the rules expect.
 fn blocks_rules(error: &FieldError) -> bool {
     matches!(
         error.error_type,

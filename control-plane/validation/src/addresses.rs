@@ -65,7 +65,8 @@ fn is_wrapped(text: &str) -> bool {
     matches!(text.parse(), Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some())
 }
 
-/// Returns the error for an invalid IP address in a legacy field, which once accepted any spelling.
+/// Returns the error message if `text` is not a valid IP address for a legacy field. Such fields once accepted leading zeros and
+/// IPv4-mapped IPv6 addresses, which are now errors.
 fn ip_error(text: &str) -> Option<&'static str> {
     if parse_ip(text).is_none() {
         Some(NO_ADDRESS)
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_addresses_must_be_reachable_from_other_machines() {
+    fn endpoint_addresses_must_not_be_unspecified_loopback_or_link_local() {
         for (text, count) in [
             ("10.0.0.1", 0),
             ("0.0.0.0", 1),

@@ -114,7 +114,7 @@ enum Group {
     Needed,
     /// The group may be empty, which means the core group.
     MayBeEmpty,
-    /// Any API version is accepted without validation.
+    /// The `apiVersion` of the autoscaler's object reference is not validated, so any value is accepted.
     Any,
 }
 
@@ -125,7 +125,8 @@ struct Groups {
 }
 
 impl Group {
-    /// Returns the reason why `api_version` does not meet the requirement, if it does not.
+    /// Checks `api_version` against this rule on whether it must name an API group. Returns the error message if it breaks the rule, and
+    /// otherwise `None`.
     fn rejection(self, api_version: &str) -> Option<String> {
         let slashes = api_version.matches('/').count();
         match self {
@@ -144,8 +145,8 @@ fn fewest_replicas() -> i64 {
     i64::from(!features::enabled(Gate::HPAScaleToZero))
 }
 
-/// Returns the group requirement for the scale target. The group may be empty only for ReplicationControllers, the only scalable kind of
-/// the core group.
+/// Returns whether the `apiVersion` of an autoscaler's `scaleTargetRef` must name an API group. The group may be empty only for
+/// ReplicationControllers, the only scalable kind of the core group.
 fn target_group(object: &Value) -> Group {
     match object.text(&["spec", "scaleTargetRef", "kind"]) {
         "ReplicationController" => Group::MayBeEmpty,

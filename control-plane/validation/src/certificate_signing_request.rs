@@ -169,7 +169,7 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// The types of an object's conditions.
+/// The condition types that occur in the status of a CertificateSigningRequest.
 struct Types<'v> {
     all: HashSet<&'v str>,
     /// Whether any condition type occurs twice.
@@ -202,7 +202,7 @@ fn certificate(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Returns the error for base64-encoded PEM certificates that are invalid.
+/// Validates `text` as base64-encoded PEM certificates. Returns the error message if it is invalid, and `None` if it is valid or empty.
 fn certificate_error(text: &str) -> Option<String> {
     if text.is_empty() {
         return None;

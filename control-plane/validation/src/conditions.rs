@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_of_a_condition_is_reported() {
+    fn each_invalid_field_of_a_status_condition_is_reported() {
         let good = json!({"type": "Ready", "status": "True", "reason": "Fine", "lastTransitionTime": "2024-01-02T03:04:05Z"});
         for (field, value, expect) in [
             (

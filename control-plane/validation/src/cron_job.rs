@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn existing_time_zone_prefix_in_a_schedule_is_kept_with_a_warning() {
+    fn schedule_may_keep_its_time_zone_prefix_in_an_update_but_gets_a_warning() {
         let old = cron_job(json!({"schedule": "TZ=UTC 0 0 * * *"}));
         let new = cron_job(json!({"schedule": "TZ=UTC 0 1 * * *"}));
         assert_eq!(updated(&CronJob, new.clone(), &old), [""; 0]);

@@ -16,7 +16,8 @@ use super::checks::Errors;
 use super::signers::signer_name;
 
 const MIN_EXPIRATION_SECONDS: i64 = 600;
-/// The signer name of requests from before signers had names. It has no signer of its own.
+/// The placeholder signer name for certificate signing requests that predate the field `signerName`. No signer handles it, and validation
+/// rejects it.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const USAGES: [&str; 23] = [
     "any",

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn deployment_strategies_are_validated() {
+    fn deployment_with_a_contradictory_or_unknown_strategy_is_rejected() {
         assert_eq!(
             created(
                 &Deployment,

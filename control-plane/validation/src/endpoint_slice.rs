@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn deprecated_topology_is_dropped() {
+    fn deprecated_topology_of_endpoints_is_dropped_on_create_and_when_the_endpoints_change() {
         let old = slice(
             "IPv4",
             json!({"addresses": ["10.0.0.1"], "deprecatedTopology": {HOSTNAME: "n"}}),

@@ -97,7 +97,8 @@ impl RestStrategy for StrictEvent {
     }
 }
 
-/// Validates the rules that hold in both event groups. An event with an `eventTime` must also name its reporter and its reason.
+/// Validates the rules that apply to Events in both API groups, the core group and `events.k8s.io`. An Event with an `eventTime` must also
+/// name its reporting controller and its reason. `reporter` is the name that errors use for the field of the reporting controller.
 fn common(event: &Value, reporter: &str, errors: &mut Errors) {
     let subject = event.text(&["involvedObject", "namespace"]);
     let is_new = !event.text(&["eventTime"]).is_empty();

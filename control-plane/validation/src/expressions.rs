@@ -39,7 +39,8 @@ impl CompileError {
     }
 }
 
-/// Records which of the expensive variables are read by the CEL expressions.
+/// Records which of the variables that are expensive to compute are read by a set of CEL expressions: the request, the namespace and the
+/// authorizer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsedVariables {
     pub request: bool,
@@ -77,7 +78,7 @@ pub struct CompiledExpression {
     kind: Type<'static>,
 }
 
-/// Compiles the expressions of one object, which may define variables for the later ones.
+/// A compiler for the CEL expressions of one API object. An expression may define a variable that the later expressions can use.
 #[derive(Clone, Debug, Default)]
 pub struct ExpressionCompiler {
     /// Whether the variable `params` is available.
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_have_the_expected_type() {
+    fn cel_expression_with_the_wrong_result_type_is_rejected() {
         check("variables.count > 1", ReturnType::Bool, "");
         check(
             "variables.count",

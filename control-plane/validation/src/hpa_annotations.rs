@@ -9,7 +9,8 @@ pub const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 pub const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 pub const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 pub const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
-/// The annotations that carry `v2` fields through `autoscaling/v1`. They are never stored.
+/// The annotations in which an `autoscaling/v1` HorizontalPodAutoscaler carries the fields that only `autoscaling/v2` has. They are never
+/// stored.
 const ROUND_TRIP: [&str; 6] = [
     METRICS,
     CURRENT_METRICS,

@@ -1,4 +1,5 @@
-//! Checks of immutable fields whose error messages show the value in upstream's internal types.
+//! Checks that immutable fields have not changed. The error messages show the new value as upstream prints it from its internal Go type,
+//! and not as in the API.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/validation`.
 

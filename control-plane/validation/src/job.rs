@@ -187,7 +187,8 @@ fn labels_of_template(job: &mut Value) {
     }
 }
 
-/// Checks that a Job's selector and labels are the generated ones. `prefixed` also requires the newer, prefixed labels.
+/// Checks that a Job without `manualSelector` has the selector and the pod template labels that the API server generates. If `prefixed` is
+/// set, the newer labels with the prefix `batch.kubernetes.io/` are required in addition to `controller-uid` and `job-name`.
 fn generated_selector(job: &Value, prefixed: bool, errors: &mut Errors) {
     let selector = job.field(&["spec", "selector"]);
     let Some(selector) = selector.filter(|_| !job.flag(&["spec", "manualSelector"])) else {

@@ -132,7 +132,8 @@ pub trait RestStrategy: Send + Sync {
     /// Prepares an update through `/status`. Everything except `status` and metadata has already been reset to the old value.
     fn prepare_status_update(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
 
-    /// Returns the object with the server's own finalizers for a delete, or `None` if the kind needs no cleanup.
+    /// Prepares an object for its deletion. Returns a copy of the object with the finalizers that the API server itself adds to clean up
+    /// after it, or `None` if the kind needs no cleanup.
     fn prepare_delete(&self, _object: &Value, _now: Timestamp) -> Option<Value> {
         None
     }
@@ -164,7 +165,8 @@ pub trait RestStrategy: Send + Sync {
         Vec::new()
     }
 
-    /// Returns warnings about the fields that [`RestStrategy::prepare_create`] changes irreversibly.
+    /// Returns the warnings for the client that must be computed before [`RestStrategy::prepare_create`] runs, because that method
+    /// irreversibly changes the fields that they are about.
     fn prepare_warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -447,7 +449,7 @@ mod tests {
     /// Checks that an update does not treat a PersistentVolumeClaim that an older version stored as changed, although decoding adds a null
     /// field that the stored object lacks.
     #[test]
-    fn object_stored_in_an_older_form_does_not_count_as_changed() {
+    fn fields_that_decoding_normalizes_in_a_stored_object_do_not_count_as_changed_by_an_update() {
         let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});
         let old = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "b"}, "spec": {
             "accessModes": ["ReadWriteOnce"], "dataSource": source, "resources": {"requests": {"storage": "1Gi"}}}});
@@ -464,7 +466,7 @@ mod tests {
     /// Checks that every type name passed to `as_internal` or `internal_diff` is one of upstream's internal API types. With a misspelt
     /// name, an error message would silently show the value in its published form instead.
     #[test]
-    fn error_messages_use_only_internal_types_that_exist() {
+    fn every_upstream_go_type_named_for_a_validation_error_is_a_known_type() {
         let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
         let mut found = 0;
         while let Some(path) = open.pop() {

@@ -35,7 +35,7 @@ impl RestStrategy for LimitRange {
         }
     }
 
-    /// Generates a name for a LimitRange that has none. No other kind allows that.
+    /// Generates a name for a LimitRange that has none. No other kind may be created without a name in this way.
     fn prepare_create(&self, object: &mut Value) {
         if object.name().is_empty() {
             object.set(&["metadata", "name"], api_machinery::new_uid());
@@ -69,7 +69,8 @@ fn limit_type(kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, kind, messages, errors);
 }
 
-/// Returns whether `field` applies to a limit of this type. Pods have no defaults; only their containers do.
+/// Returns whether `field` applies to a LimitRange item of the type `kind`. `default` and `defaultRequest` do not apply to the type `Pod`,
+/// because only containers get default resources.
 fn counts(kind: &str, field: &str) -> bool {
     kind != "Pod" || !matches!(field, "default" | "defaultRequest")
 }

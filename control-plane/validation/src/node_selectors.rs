@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_selector_terms_are_validated() {
+    fn node_selector_terms_with_invalid_operators_or_values_are_rejected() {
         for (term, any_values, expected) in [
             (json!({}), false, vec![]),
             (

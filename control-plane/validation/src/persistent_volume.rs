@@ -197,7 +197,7 @@ fn apply_renamed_labels(old: &mut Value, new: &Value) {
     }
 }
 
-/// Returns the stable name of a renamed label. As upstream, any other label gives an empty string.
+/// Returns the current name of a deprecated node label that was renamed. As in upstream, it returns an empty string for any other label.
 fn stable_name(label: &str) -> &'static str {
     let renamed = RENAMED_LABELS.iter().find(|(old, _)| *old == label);
     renamed.map_or("", |(_, stable)| *stable)

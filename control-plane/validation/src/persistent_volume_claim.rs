@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn data_source_is_mirrored_in_both_fields() {
+    fn a_claims_data_source_and_data_source_ref_are_filled_in_from_each_other() {
         let snapshot =
             json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
         let other = json!({"apiGroup": "example.com", "kind": "Disk", "name": "d"});

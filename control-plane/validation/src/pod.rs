@@ -102,7 +102,8 @@ impl RestStrategy for Pod {
     }
 }
 
-/// Restores the pod-level resources that an update omits, as older clients that do not know the field do.
+/// Copies the pod-level `spec.resources` from the `old` pod if the updated `pod` lacks it. Older clients omit the field because they do not
+/// know it.
 pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value) {
     if let Some(resources) = old.field(&["spec", "resources"])
         && features::enabled(Gate::PodLevelResourcesFixDefaulting)

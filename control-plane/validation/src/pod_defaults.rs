@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn fix_defaulting_gate_defaults_pod_level_requests_and_limits_only_at_creation() {
+    fn pod_level_resources_fix_defaulting_gate_moves_their_defaulting_to_pod_creation() {
         features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
         let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
         let stated = json!({"requests": {"cpu": "3"}});

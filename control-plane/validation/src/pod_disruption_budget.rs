@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_empty_selector_key_is_kept_only_if_it_is_the_only_term() {
+    fn deprecated_v1beta1_selector_term_is_removed_unless_it_is_the_only_term_of_the_selector() {
         let term = |key: &str| json!({"key": key, "operator": "Exists"});
         let kept = |terms: Value| {
             let object = budget(json!({"selector": {"matchExpressions": terms}}));

@@ -58,7 +58,8 @@ impl RestStrategy for PriorityClass {
     }
 }
 
-/// Returns why a class with the reserved prefix is not one of the system's priority classes, if it is not.
+/// Checks a PriorityClass whose name has the prefix that is reserved for the system. Returns an error message unless the object matches one
+/// of the built-in system priority classes in its name, its `value` and its `globalDefault`.
 fn system_error(object: &Value, value: i64) -> Option<String> {
     let name = object.name();
     let Some((_, expected)) = SYSTEM_CLASSES.iter().find(|(known, _)| *known == name) else {

@@ -14,7 +14,8 @@ const GO_SPEC: &str = "flowcontrol.PriorityLevelConfigurationSpec";
 const QUEUES_LIMIT: i64 = 10_000_000;
 /// The number of hash bits that shuffle sharding may use to deal a hand of queues.
 const HASH_BITS: f64 = 60.0;
-/// The annotation that preserves zero concurrency shares through an old API version. It is not valid in this version.
+/// The annotation with which the API version `v1beta3` marks a priority level's concurrency shares as really zero, rather than unset. It is
+/// not allowed in the served version.
 const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 
 pub(super) struct PriorityLevel;

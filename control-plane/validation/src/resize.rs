@@ -145,7 +145,8 @@ fn others(new: &Value, old: &Value, detail: &str, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// Returns an object's resources without the resizable ones and without empty lists, for comparison.
+/// Returns the `resources` of a container or pod spec without the resources that may be resized in place, and without empty maps. The old
+/// and the new result are compared, to check that a resize changes nothing else.
 fn rest_of_resources(object: &Value) -> Value {
     let mut resources = object.field(&["resources"]).cloned().unwrap_or_default();
     for list in LISTS {
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn resize_may_change_amounts_but_not_the_qos_class() {
+    fn pod_resize_may_change_cpu_and_memory_amounts_but_not_the_qos_class() {
         let old = pod(json!({"requests": {"cpu": "100m", "ephemeral-storage": "1Gi"}}));
         let more = pod(
             json!({"requests": {"cpu": "200m", "ephemeral-storage": "1Gi"}, "limits": {"memory": "1Gi"}}),

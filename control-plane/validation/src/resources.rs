@@ -96,7 +96,8 @@ pub(super) fn amount(value: &Value) -> Option<Quantity> {
     Quantity::parse(value.as_str()?).ok()
 }
 
-/// Validates a resource quantity: it must not be negative, and must be an integer for a counted resource.
+/// Validates a resource quantity. It must not be negative, and must be an integer if the resource is a number of objects or an extended
+/// resource.
 pub(super) fn resource_amount(
     name: &str,
     value: &Value,

@@ -58,7 +58,7 @@ fn bytes(object: &Value, key: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap_or_default()
 }
 
-/// Merges `stringData` into `data`. It is write-only, and never read back.
+/// Merges a Secret's `stringData` into its `data`, and removes `stringData`, which is a write-only field.
 fn merge_plain_data(object: &mut Value) {
     let Some(plain) = object
         .as_object_mut()

@@ -1,4 +1,5 @@
-//! The rules that a signer's name implies, which the certificate kinds and the projected volumes of pods share.
+//! The validation rules that depend on the name of a certificate signer. They are shared by the kinds of the certificates API and by the
+//! projected volumes of pods.
 //!
 //! Upstream: `pkg/apis/core/validation/names.go`.
 

@@ -16,7 +16,8 @@ fn why_reserved(group: &str, name: &str) -> Option<String> {
     })
 }
 
-/// Returns the error for a new object whose name is reserved.
+/// Returns the validation error for a new object whose name is reserved for static admission manifests (it ends with `.static.k8s.io`), or
+/// `None` if the name may be used.
 pub fn reserved_name_error(group: &str, name: &str) -> Option<FieldError> {
     let why = why_reserved(group, name)?;
     features::enabled(Gate::ManifestBasedAdmissionControlConfig)

@@ -12,8 +12,8 @@ use crate::subresources::METADATA;
 pub enum NameFormat {
     /// At most 253 characters of `[a-z0-9.-]`.
     DnsSubdomain,
-    /// The name must be a DNS subdomain, and errors have the messages of upstream's newer checks. With this format, `generateName` is not
-    /// validated.
+    /// The name must be a DNS subdomain, and errors use the wording of upstream's newer name validation. With this format, `generateName`
+    /// is not validated.
     LongName,
     /// At most 63 characters of `[a-z0-9-]`.
     DnsLabel,
@@ -364,7 +364,7 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
     ),
 ];
 
-/// The strategy options of custom resources.
+/// The options that control how the API server writes custom resources, such as whether a PUT may create one.
 pub static CUSTOM_RESOURCE_OPTIONS: StrategyOptions = STATUS_ONLY_CONDITIONAL;
 
 /// Returns the strategy options of a kind.

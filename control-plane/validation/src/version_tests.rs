@@ -73,7 +73,7 @@ fn status_update_that_omits_the_claims_of_a_pod_keeps_them() {
 }
 
 #[test]
-fn stored_pod_with_sys_admin_and_no_escalation_can_be_updated_but_not_created() {
+fn pod_with_cap_sys_admin_and_no_privilege_escalation_is_rejected_on_create_but_not_on_update() {
     let context =
         json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
     let (strategy, pod) = (
@@ -103,7 +103,7 @@ fn autoscaler_may_scale_to_zero() {
 }
 
 #[test]
-fn csi_driver_and_volume_attachment_errors_name_the_right_field_and_limit_since_1_37() {
+fn since_1_37_errors_name_attach_required_and_the_real_length_limit_of_attach_errors() {
     let driver = |attach: bool| json!({"spec": {"attachRequired": attach}});
     let errors = || {
         updated(
@@ -145,7 +145,7 @@ fn negative_capacity_ranges_and_attribute_names_with_two_slashes_are_rejected_si
 }
 
 #[test]
-fn node_selector_of_a_device_has_one_term() {
+fn node_selector_of_a_device_must_have_exactly_one_term() {
     let term = json!({"matchExpressions": [{"key": "a", "operator": "Exists"}]});
     let spec = json!({"driver": "a.io", "perDeviceNodeSelection": true, "pool": {"name": "p", "resourceSliceCount": 1},
         "devices": [{"name": "d", "nodeSelector": {"nodeSelectorTerms": [term, term]}}]});

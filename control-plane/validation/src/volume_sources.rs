@@ -142,7 +142,8 @@ fn local(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut E
     no_climbing(value.text(&["path"]), &path.child("path"), errors);
 }
 
-/// Validates the optional reference to a Secret with a source's credentials. A pod's Secret is in its own namespace.
+/// Validates a volume source's optional `secretRef`, which names the Secret with the source's credentials. It must name a namespace too,
+/// unless the volume is in a pod, whose Secret is always in the pod's namespace.
 fn optional_secret(
     value: &Value,
     holder: VolumeOwner<'_>,
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_references_of_pods_and_persistent_volumes_have_different_rules() {
+    fn secret_reference_needs_a_namespace_in_a_persistent_volume_but_not_in_a_pod() {
         let disk = json!({"volumeID": "d", "secretRef": {"name": "s"}});
         wrong("cinder", disk.clone(), VolumeOwner::Pod, &[]);
         let error = "spec.cinder.secretRef.namespace: Required value";
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_volume_options_are_rejected() {
+    fn flex_volume_options_in_the_kubernetes_io_and_k8s_io_namespaces_are_rejected() {
         let options = json!({"driver": "d", "options": {"fs.K8s.io/x": "1", "size": "2"}});
         wrong(
             "flexVolume",

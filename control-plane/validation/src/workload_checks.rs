@@ -143,7 +143,8 @@ pub(super) fn collisions(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Returns the warnings about the name and the pod template of a workload whose pods are named after it.
+/// Returns the warnings about a workload's name and pod template. It is used for the workload kinds whose pods get names that are derived
+/// from the workload's name.
 pub(super) fn warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.is_none() {

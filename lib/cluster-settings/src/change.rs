@@ -37,8 +37,8 @@ impl ClusterSettings {
         Ok(settings)
     }
 
-    /// Returns those of `flags` whose settings can be changed in an existing cluster. A master stores them, so that it can tell at its next
-    /// start which of them were changed.
+    /// Returns those of `flags` whose settings can be changed in an existing cluster. A master stores the returned flags, so that it can
+    /// tell at its next start which of them have a new value.
     pub fn changeable(flags: &Values) -> Values {
         let mut flags = flags.clone();
         flags.retain(|flag, _| CHANGEABLE.contains(&flag.as_str()));
@@ -120,7 +120,8 @@ pub(crate) fn families(cidrs: &[IpNet]) -> Vec<bool> {
     addresses.map(|address| IpAddr::is_ipv6(&address)).collect()
 }
 
-/// Pads the list in the setting `flag` with the entries of `defaults` beyond its length.
+/// Extends the comma-separated list in the setting `flag` with default entries. If the list has `n` entries, all entries of `defaults`
+/// after the first `n` are appended.
 fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>) {
     let held = values
         .get(flag)

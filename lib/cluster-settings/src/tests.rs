@@ -20,7 +20,7 @@ fn default_settings_are_stored_in_the_same_form_as_in_xebec_0_2() {
 }
 
 #[test]
-fn defaults_follow_the_ip_families_and_settings_round_trip_through_storage() {
+fn default_ranges_get_the_ip_families_of_the_given_ranges_and_survive_being_stored() {
     #[rustfmt::skip]
     let cases = [
         ("service-cidr=10.96.0.7/12", "10.42.0.0/16 10.96.0.0/12 10.96.0.10"),
@@ -135,7 +135,7 @@ fn the_time_zone_of_cron_jobs_stays_until_a_flag_changes_it() {
 }
 
 #[test]
-fn a_flag_sets_the_kubernetes_version_only_of_a_new_cluster() {
+fn kubernetes_version_flag_takes_effect_only_when_the_cluster_is_created() {
     let (none, newest) = (Values::new(), values("kubernetes-version=1.37"));
     let (old, current) = (new("").unwrap(), new("kubernetes-version=1.37").unwrap());
     assert_eq!(old.kubernetes_version, KubernetesVersion::V1_36);

@@ -4,7 +4,8 @@ use std::hash::Hash;
 
 use foldhash::HashMap;
 
-/// An approximate LRU cache of weighted values, kept in a young and an old generation.
+/// An approximate LRU cache in which each value has a weight. The entries are kept in two maps, a young generation for recently used
+/// entries and an old generation for the rest, and the total weight of each is limited.
 pub struct Lru<K, V> {
     young: HashMap<K, (V, usize)>,
     old: HashMap<K, (V, usize)>,

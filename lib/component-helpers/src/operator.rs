@@ -37,7 +37,8 @@ impl Operator {
         }
     }
 
-    /// Whether a label's value matches. An absent label matches the negative operators.
+    /// Returns whether the value `label` satisfies this operator with the given `values`. An absent label satisfies only `NotIn`,
+    /// `NotEquals` and `DoesNotExist`.
     #[inline]
     pub fn matches<'v>(
         self,

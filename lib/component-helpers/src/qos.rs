@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_class_comes_from_the_status_then_from_pod_level_resources_even_if_empty() {
+    fn qos_class_in_the_status_wins_and_even_empty_pod_level_resources_override_containers() {
         let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
         let mut pod = json!({"spec": {"resources": {}, "containers": containers}});
         assert_eq!(pod_qos(&pod), QosClass::BestEffort);

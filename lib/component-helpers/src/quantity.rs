@@ -332,7 +332,8 @@ fn decimal_nanos(parts: &Parts<'_>, exponent: i64) -> i128 {
     }
 }
 
-/// Converts an amount with a binary suffix, which multiplies by two to the `power` (at most 60), to billionths. It rounds up and saturates.
+/// Converts a quantity with a binary suffix such as `Ki` to billionths of a unit. The suffix stands for the factor 2^`power`, where `power`
+/// is at most 60. The result is rounded up, and saturates on overflow.
 fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
     let unit = NANO << power;
     let whole = parts.whole.bytes().fold(0i128, |all, digit| {
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_whose_milli_value_overflows_64_bits_count_as_whole_numbers() {
+    fn very_large_quantities_count_as_whole_numbers_unless_they_have_a_fraction() {
         let is_whole = |text| Quantity::parse(text).expect("valid").is_whole();
         assert_eq!(["2", "10P", "8Ei", "1e40"].map(is_whole), [true; 4]);
         assert_eq!(

@@ -69,7 +69,8 @@ pub struct StatusResources {
 
 /// Read access to the parts of a pod that the resource calculations need.
 pub trait PodView {
-    /// The regular containers, then the init containers in their order.
+    /// Returns the requests or the limits of each container, as selected by `field`. The regular containers come first, and then the init
+    /// containers in their order.
     fn containers(&self, field: Field) -> impl Iterator<Item = ContainerResources<'_>>;
     /// Returns the pod-level requests or limits from `spec.resources` (KEP-2837), or `None` if that is not set.
     fn pod_level(&self, field: Field) -> Option<ResourceList>;
@@ -89,12 +90,12 @@ pub trait PodView {
 /// The options for computing a pod's total requests or limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options<'a> {
-    /// Whether a container that is being resized counts with the larger of its spec and its status.
+    /// Whether the resources of a container that is being resized are taken to be the larger of the amounts in its spec and in its status.
     pub use_status_resources: bool,
     /// Whether a pod-level resource that is being resized is counted as the larger of its values in the pod's spec and status.
     pub use_pod_level_status: bool,
     pub exclude_overhead: bool,
-    /// The default quantities for a container that does not specify these resources.
+    /// Pairs of a resource name and the quantity that is assumed for a container that does not specify that resource.
     pub non_missing: &'a [(&'a str, Quantity)],
 }
 

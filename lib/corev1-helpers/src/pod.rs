@@ -1,4 +1,5 @@
-//! Implements `PodView` for a typed pod, for the rules on requests, limits and QoS.
+//! Implements `PodView` for the `Pod` type of `k8s_openapi`, so that the shared functions that compute a pod's requests, limits and QoS
+//! class can read such a pod.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Decides which occurrences share an `Event` object, and when that is written. Pure.
+//! Decides which occurrences share an `Event` object, and when that object is written. It does no I/O.
 //!
-//! Identical occurrences increment one event's count. From the tenth different message with the same reason and object, all are counted in
-//! one combined event. Occurrences that upstream's spam filter would drop are counted too, but written less often.
+//! Identical occurrences increment one event's count. Once ten different messages have had the same reason and object, the tenth and later
+//! ones are all counted in one combined event. Occurrences that upstream's spam filter would drop are counted too, but written less often.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/record/events_cache.go`.
 
@@ -16,7 +16,8 @@ use crate::Occurrence;
 
 /// The maximum number of events that wait to be written.
 const PENDING_LIMIT: usize = 20_000;
-/// The minimum number of written event series that the correlator remembers. The same limit applies to groups of similar series.
+/// The size of the correlator's cache of written Events, each of which counts repeats of one occurrence. At least this many are remembered.
+/// Its cache of groups of similar Events, which have the same reason and object, has the same size.
 const REMEMBERED_LIMIT: usize = 8192;
 /// The time without an occurrence after which the next one starts a new event.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
@@ -25,7 +26,7 @@ const MESSAGES_LIMIT: usize = 9;
 const COMBINED: &str = "(combined from similar events): ";
 /// How long the write of a repeated occurrence is delayed, to batch further repeats.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// How long the write of a repeated occurrence is delayed after a burst of writes of the same event.
+/// How long the API write for another occurrence of an Event is delayed, once the same Event has been written many times in a short period.
 const SLOW_REPEAT_DELAY: Duration = Duration::from_secs(30);
 const BURST: u32 = 25;
 
@@ -48,11 +49,12 @@ pub(super) struct Series {
 pub(super) struct Write {
     pub latest: Occurrence,
     pub series: Series,
-    /// The number of occurrences that are lost if this write fails.
+    /// The number of occurrences of the event that no earlier write has recorded, and that are therefore lost if this write fails.
     pub unwritten: u64,
 }
 
-/// The result of recording an occurrence.
+/// The result of recording one occurrence of an Event: a write is scheduled, the occurrence is counted in a pending write, or the queue is
+/// full.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Observed {
     WriteAfter(SeriesId, Duration),

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn api_outage_drops_only_one_event_although_events_are_written_concurrently() {
+    async fn api_outage_drops_events_one_at_a_time_even_though_they_are_written_concurrently() {
         let occurrences = [("a", "Pulled"), ("b", "Pulled"), ("c", "Pulled")];
         assert_eq!(
             created(&occurrences, 200, 220.0).await,

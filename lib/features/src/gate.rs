@@ -19,7 +19,9 @@ pub struct Spec {
     pub locked: bool,
 }
 
-/// Declares [`Gate`] from rows such as `NodeSwap: 36 (Stable on locked), 37 (Stable on locked);`.
+/// Declares the enum [`Gate`] from rows such as `NodeSwap: 36 (Stable on locked), 37 (Stable on locked);`. A row names a feature gate, and
+/// lists each Kubernetes minor version that has it. The parentheses give the gate's stage in that version, its default, and whether it is
+/// locked to that default.
 macro_rules! gates {
     ($($name:ident: $($minor:literal ($stage:ident $($word:ident)+)),+;)+) => {
         /// A feature gate, under upstream's name.

@@ -16,7 +16,7 @@ fn cell(gate: Gate, version: KubernetesVersion) -> &'static str {
 }
 
 #[test]
-fn the_manual_matches_the_generated_tables() {
+fn feature_gate_tables_in_the_manual_match_those_generated_from_the_code() {
     let file = expect_test::expect_file!["../../../docs/kubernetes-versions.md"];
     let mut page = file
         .data()

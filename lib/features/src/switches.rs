@@ -8,7 +8,8 @@ use std::str::FromStr;
 
 use crate::{Features, Gate, KubernetesVersion, Verdict};
 
-/// The feature gates that enable a restriction rather than a capability.
+/// The feature gates whose feature restricts what is allowed, instead of adding a capability. It is unsafe to ignore a request to enable
+/// one of these gates.
 const RESTRICTING: [Gate; 2] = [
     Gate::KubeletRegistrationGetOnExistsOnly,
     Gate::ManifestBasedAdmissionControlConfig,
@@ -18,7 +19,7 @@ const RESTRICTING: [Gate; 2] = [
 const DEPENDENT: [(Gate, Gate); 1] =
     [(Gate::ClusterTrustBundleProjection, Gate::ClusterTrustBundle)];
 
-/// The reason why an item in a list of feature gates cannot be obeyed. It holds the gate's name.
+/// The reason why an item in a list of feature gates, such as `NAME=true`, is rejected. Each variant holds the gate's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     #[error("expected NAME=true or NAME=false for {0}")]
@@ -112,8 +113,8 @@ impl Switch {
         }
     }
 
-    /// Succeeds if [`Self::check`] does for any version. Flags are read before the cluster's version is known, and must stay valid when
-    /// it changes.
+    /// Checks that at least one supported Kubernetes version can honor this feature gate setting, as [`Self::check`] decides. Any version
+    /// is enough, because flags are read before the cluster's version is known, and must stay valid when that version changes.
     pub fn check_any(&self) -> Result<(), Rejection> {
         let mut older = KubernetesVersion::SUPPORTED.into_iter();
         if older.any(|version| self.check(version).is_ok()) {
@@ -122,7 +123,8 @@ impl Switch {
         self.check(KubernetesVersion::NEWEST)
     }
 
-    /// Returns whether the effect of this feature gate setting depends on the cluster, so that it must be set for the whole cluster.
+    /// Returns whether this feature gate setting must be made for the whole cluster. That is the case for a valid setting if the gate can
+    /// be switched, or if some supported Kubernetes version rejects the setting.
     pub fn concerns_the_cluster(&self) -> bool {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
         self.check_any().is_ok()
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_the_gate_of_a_supported_feature_is_accepted_exactly_if_it_takes_effect() {
+    fn a_feature_gate_value_is_accepted_if_and_only_if_the_gate_then_has_that_value() {
         let has = |gate: &&Gate| !matches!(gate.verdict(), Verdict::Lacks | Verdict::Internal);
         for gate in Gate::ALL.iter().filter(has) {
             for version in KubernetesVersion::SUPPORTED {

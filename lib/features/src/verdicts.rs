@@ -6,20 +6,22 @@ use Verdict::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Xebec has the feature in the versions where the gate is on by default. The gate cannot be switched.
+    /// Xebec implements the feature in the Kubernetes versions in which its feature gate is on by default. Users cannot turn the gate on or
+    /// off.
     Has,
-    /// Xebec has the feature, and all of its code obeys the gate in each version that has the gate.
+    /// The feature can be turned on and off. Xebec implements it, and all of that code obeys the feature gate in every Kubernetes version
+    /// that has the gate.
     Switchable,
-    /// Xebec has the feature and obeys its feature gate, as with `Switchable`, but only in the Kubernetes versions where the gate is on by
-    /// default. Earlier versions lack the feature's kinds or fields.
+    /// Xebec has the feature only in the Kubernetes versions where its feature gate is on by default, because earlier versions lack the
+    /// feature's kinds or fields. In those versions Xebec obeys the gate, as with `Switchable`, so the feature can be switched off.
     SwitchableOff,
     Lacks,
     /// The gate chooses between implementations in upstream's code, and clients see no difference.
     Internal,
 }
 
-/// Xebec's support for each feature gate that upstream enables in a supported version, sorted by name. Xebec lacks the features of all
-/// other gates.
+/// For each feature gate that upstream enables in a supported Kubernetes version, whether and how Xebec supports the feature. The table is
+/// sorted by gate name. Xebec does not implement the features of gates that are not listed.
 #[rustfmt::skip]
 const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::APIResponseCompression, Switchable),
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn each_new_feature_can_be_switched_off_unless_upstream_locks_it() {
+    fn each_gate_newly_on_by_default_can_be_switched_off_unless_upstream_locks_it() {
         let (old, new) = (KubernetesVersion::OLDEST, KubernetesVersion::NEWEST);
         for gate in Gate::ALL.iter().filter(|gate| gate.verdict() == Has) {
             let is_new = gate.default_in(new) && !gate.default_in(old);

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_space_of_a_real_file_system_shows_usage() {
+    fn disk_space_of_a_real_file_system_has_used_bytes_and_no_more_available_than_free_bytes() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
         let bytes = DiskSpace::of(folder).expect("exists").bytes;
         assert!(

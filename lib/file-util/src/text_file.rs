@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_encoding_is_rejected_outside_comments() {
+    fn text_file_with_invalid_utf8_is_rejected_unless_the_invalid_bytes_are_in_a_comment() {
         let cases: [(&[u8], Result<&str, &str>); 7] = [
             (b"", Ok("")),
             (b"a\n\xef\xbb\xbfb", Ok("a\nb")),

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_step_in_either_direction_counts_once_and_a_pause_does_not() {
+    fn wall_clock_jump_in_either_direction_is_detected_once_and_a_process_pause_is_no_jump() {
         let mut steps = ClockSteps::new();
         let start = steps;
         for (monotonic, wall, is_step) in [

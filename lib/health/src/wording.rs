@@ -56,7 +56,8 @@ fn repeated_at_end(parts: &[&str]) -> Option<usize> {
     })
 }
 
-/// The text without the debug output of the Kubernetes client. Quotes may be escaped, as in a line of the log.
+/// Returns `text` without the `Debug` output that the Kubernetes client puts into its error messages. That output is also recognized if its
+/// quotes are escaped, as they are in a log line.
 pub fn without_debug_text(text: &str) -> Cow<'_, str> {
     let mut text = Cow::Borrowed(text);
     while let Some(shorter) = without_first_dump(&text) {

@@ -1,4 +1,5 @@
-//! A metric's series by their label values: a hash trie that only grows, so that it is read without a lock.
+//! The series of one metric, keyed by their label values. They are stored in a hash trie from which nothing is ever removed, so that it can
+//! be read without a lock.
 
 use std::hash::BuildHasher;
 use std::sync::OnceLock;

@@ -1,4 +1,5 @@
-//! A metric whose label values name objects that can be deleted, such as CRDs. Its series can be freed, at the cost of a read lock.
+//! A metric whose label values name objects that can be deleted, such as CRDs. Its series can be removed. In exchange, each lookup of a
+//! series takes a read lock.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -100,7 +101,7 @@ mod tests {
     use crate::Counter;
 
     #[test]
-    fn removed_series_are_freed_and_make_room_for_others() {
+    fn removed_metric_series_are_freed_and_no_longer_count_towards_the_series_limit() {
         static CALLS: Removable<Counter, 1> =
             Removable::new(Component::Store, "calls_total", "Calls", ["n"], &[]);
         (0..MAX_SERIES + 2).for_each(|n| CALLS.with([&n.to_string()]).inc());

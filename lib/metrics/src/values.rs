@@ -11,7 +11,8 @@ pub const DEFAULT_BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// Returns `N` exponential bucket bounds, rounded as in Prometheus' Go client, because rules select buckets by the text of their bound.
+/// Returns `N` histogram bucket bounds that begin at `start` and grow by `factor`. Their floating-point rounding is the same as in
+/// Prometheus' Go client, because alerting and recording rules select a bucket by the exact text of its bound.
 pub const fn exponential_buckets<const N: usize>(start: f64, factor: f64) -> [f64; N] {
     let (mut bounds, mut i) = ([start; N], 1);
     while i < N {

@@ -1,7 +1,7 @@
-//! Buffers a connection's writes until its owner flushes them, so that many small responses cost one system call.
+//! Buffers a connection's writes until the connection's owner flushes them, so that many small responses cost one system call.
 //!
-//! HTTP/2 flushes whenever it has nothing more to write. Only the connection's loop knows that more will follow at once. This module must
-//! not know HTTP.
+//! The HTTP/2 library flushes whenever it has nothing more to write. Those flushes are ignored, because only the loop that serves the
+//! connection knows whether more responses will follow at once. This module must not depend on HTTP.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -61,8 +61,8 @@ impl<IO: AsyncWrite + Unpin> Buffered<IO> {
 }
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
-    /// Runs `work`, which owns the connection whose writes this `Cork` buffers. The writes are flushed only after the other ready tasks
-    /// have run, since those may write more.
+    /// Runs `work`, which owns the connection whose writes this `Cork` buffers, and flushes the buffered writes whenever `work` waits or
+    /// ends. Before a flush during `work`, the other ready tasks get to run, since they may add more writes to the buffer.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
-//! Relays between connections, and closes them without losing their last bytes.
+//! Relays bytes between two connections, and closes the connections without losing their last bytes.
 //!
-//! A closed socket answers any data that still arrives, even a ping, with a reset, and discards what it has not sent yet. A connection is
-//! therefore read until its peer closes it. This module must not know what the bytes mean.
+//! A closed socket answers any data that still arrives, even a ping, with a TCP reset, and discards what it has not sent yet. A connection
+//! is therefore read until its peer closes it. This module must not depend on what the bytes mean.
 
 use std::time::Duration;
 
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_direction_closes_independently() -> io::Result<()> {
+    async fn relay_keeps_one_direction_open_after_the_other_is_closed() -> io::Result<()> {
         let ((mut client, near), (far, mut server)) = (duplex(8), duplex(8));
         tokio::spawn(join(near, far));
         client.write_all(b"ask").await?;

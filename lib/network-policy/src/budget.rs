@@ -7,13 +7,14 @@ use crate::policy::{Peer, Policy};
 use crate::selector::Selector;
 use crate::state::{State, Update};
 
-/// The most [entries](Policy::entries) in all policies of one namespace.
+/// The limit on the total size of one namespace's NetworkPolicies, as counted by [`Policy::entries`].
 pub const MAX_NAMESPACE_ENTRIES: usize = 100_000;
 /// The name of the deny-all policy that replaces the policies of a namespace over the limit. No real object can have this name.
 const CLOSED: &str = "(too large)";
 
 impl Policy {
-    /// Counts the policy, its rules, peers, exceptions and ports, and the values in its selectors.
+    /// Returns the size of the NetworkPolicy as a number of entries. The policy itself counts as one entry, and so does each of its rules,
+    /// peers, `except` ranges and ports, and each value in its selectors.
     pub fn entries(&self) -> usize {
         let of_peer = |peer: &Peer| {
             1 + match peer {
@@ -31,7 +32,8 @@ impl Policy {
 }
 
 impl State {
-    /// Whether a [`Budget`] has replaced the policies of the namespace by one that denies everything.
+    /// Returns whether the namespace's NetworkPolicies exceed their size limit, so that a [`Budget`] has replaced them by one policy that
+    /// denies all traffic.
     pub fn is_over_budget(&self, namespace: &str) -> bool {
         self.policies.contains_key(&Key::new(namespace, CLOSED))
     }
@@ -45,8 +47,9 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Applies the update of a stored object to `state`, and returns the resulting changes. Returns `None` if a namespace is back within
-    /// the limit: its policies were not kept, so the caller must start over.
+    /// Applies the update of a stored object to `state`, and returns the resulting changes. Returns `None` if the update brings the total
+    /// size of a namespace's NetworkPolicies back within the limit. Those policies were discarded while the namespace was over the limit,
+    /// so the caller must then rebuild the state from scratch.
     pub fn apply(&mut self, update: Update, state: &mut State) -> Option<Vec<Update>> {
         let (key, size) = match &update {
             Update::Policy(policy) => (&policy.key, policy.entries()),
@@ -83,8 +86,8 @@ impl Budget {
     }
 }
 
-/// Returns the updates that replace a namespace's policies with one that denies everything. The denial comes first, so that no pod is ever
-/// without a policy.
+/// Returns the updates that replace a namespace's NetworkPolicies with one policy that denies all traffic. The update that adds this policy
+/// comes before the deletions of the others, so that no pod is ever without a policy.
 fn close(namespace: &str, state: &State) -> Vec<Update> {
     let denial = Policy {
         key: Key::new(namespace, CLOSED),
@@ -108,7 +111,7 @@ mod tests {
     use crate::policy::Rule;
 
     #[test]
-    fn only_the_namespace_with_too_many_entries_is_denied_all_traffic() {
+    fn only_the_namespace_whose_network_policies_exceed_the_size_limit_is_denied_all_traffic() {
         let (mut budget, mut state) = (Budget::default(), State::default());
         let rule = Rule {
             peers: vec![Peer::Any; MAX_NAMESPACE_ENTRIES / 2],

@@ -50,7 +50,7 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// A pod, without its spec.
+/// The facts about a pod that NetworkPolicies need: its identity, node, labels, addresses and named ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pod {

@@ -63,7 +63,7 @@ impl CaVerifier {
         Self::of(cas).ok_or(if_empty)
     }
 
-    /// Creates a verifier for the cluster's own CAs, which are trusted [at any time](TrustedCas::at_any_time).
+    /// Creates a verifier for the cluster's own CAs, whose [validity periods are ignored](TrustedCas::at_any_time).
     ///
     /// # Errors
     ///
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_in_the_bundle_itself_is_accepted_for_its_names() {
+    fn server_certificate_that_is_itself_in_the_ca_bundle_is_accepted_only_for_its_own_names() {
         let mut params = CertificateParams::new(vec!["s.n.svc".to_owned()]).expect("a name");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let own = |params: &CertificateParams| {

@@ -101,7 +101,8 @@ pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> Cert
     )
 }
 
-/// A signature algorithm that, given a normalized copy of a certificate, verifies the signature over the original.
+/// A wrapper around a signature verification algorithm. webpki checks normalized copies of certificates, whose bytes differ from those that
+/// the issuer signed. When it is asked to verify such a copy, this wrapper verifies the signature over the original certificate instead.
 #[derive(Debug)]
 pub(super) struct OverOriginals<'a> {
     pub(super) algorithm: &'static dyn SignatureVerificationAlgorithm,

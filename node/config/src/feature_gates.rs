@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubelet_gate_gives_a_warning_only_if_it_is_unsupported_or_set_for_the_whole_cluster() {
+    fn kubelet_feature_gate_flag_warns_if_the_value_is_unsupported_or_the_gate_is_cluster_wide() {
         assert_eq!(without_effect("NodeSwap=true,EventedPLEG=false"), None);
         for (list, expected) in [
             ("NodeSwap=false", "NodeSwap cannot be switched off"),

@@ -48,7 +48,8 @@ pub(super) fn read(
     Ok(given)
 }
 
-/// Reads and merges the files. As with the kubelet, an unknown field is skipped, and `ignored` gets a sentence for each.
+/// Reads and merges the KubeletConfiguration files, and returns the settings that they give. As in the kubelet, an unknown field is
+/// skipped. A message about each skipped field is added to `ignored`.
 pub(super) fn read_all(files: &[PathBuf], ignored: &mut Vec<String>) -> Result<Vec<Given>> {
     let mut fields = Vec::new();
     for file in files {

@@ -1,4 +1,5 @@
-//! Describes the rows of the kubelet settings table as Xebec's own flags, for the command-line parser.
+//! Lists the flags of `xebec server` and `xebec agent` that change kubelet settings, for the command-line parser. The flags are derived
+//! from the table of kubelet settings.
 
 use anyhow::Result;
 use serde_json::Value;

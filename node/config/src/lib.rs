@@ -46,7 +46,7 @@ pub struct Sources {
     pub folder: Option<PathBuf>,
     /// The values of `--kubelet-arg`.
     pub arguments: Vec<String>,
-    /// Xebec's own flags, each with a value.
+    /// The kubelet settings that were given as Xebec's own flags, and not in the kubelet's syntax. Each entry holds the flag and its value.
     pub own: Vec<(Flag, String)>,
 }
 
@@ -64,7 +64,7 @@ pub struct LabelRules {
 struct Row {
     /// The setting's field path in a KubeletConfiguration, with dots between levels, or empty if it has no field.
     field: &'static str,
-    /// The kubelet's flag; empty if it has none.
+    /// The name of the kubelet's command-line flag for this setting, or empty if the setting has no flag.
     flag: &'static str,
     syntax: Syntax,
     effect: Effect,
@@ -75,7 +75,8 @@ enum Effect {
     Sets(OwnFlag, Access),
     /// The setting accepts any value but has no effect, for the given reason.
     Needless(&'static str),
-    /// The setting accepts any list of feature gates, and each item is compared with Xebec's behavior.
+    /// The setting accepts any list of feature gates, and changes nothing. A warning is given for each item that does not match what Xebec
+    /// does anyway.
     FeatureGates,
     /// The setting supports only the listed values, which match Xebec's behavior. Any other value is reported with the given advice.
     Only(&'static [&'static str], &'static str, Otherwise),
@@ -185,7 +186,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Reads the files that the flags name, and applies all sources in their order.
+    /// Builds the settings from all sources, with later ones overriding earlier ones: the configuration files that the flags name, then
+    /// `--kubelet-arg`, and then Xebec's own flags.
     pub fn resolve(flags: &Sources, rules: &LabelRules) -> Result<Self> {
         let (mut path, mut folder) = (flags.file.clone(), flags.folder.clone());
         let mut arguments = Vec::new();

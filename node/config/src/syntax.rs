@@ -10,9 +10,10 @@ pub enum Syntax {
     Number,
     Switch,
     Duration,
-    /// `a,b` in a flag, and a list in a file.
+    /// The setting is a list. It is written with commas in a flag, as in `a,b`, and as a YAML list in a configuration file.
     List,
-    /// `a=1,b=2` in a flag, with this character between key and value, and a map in a file.
+    /// A map of keys to values. A flag writes it as `a=1,b=2`, where this character stands between each key and its value. A configuration
+    /// file writes it as a map.
     Pairs(char),
     /// Key-value pairs, which are merged from all sources of settings instead of replacing each other.
     Labels,
@@ -20,7 +21,7 @@ pub enum Syntax {
     Taints,
     /// Grace periods by pod priority. They are written as `PRIORITY=SECONDS,…` in a flag, and as a list of objects in a configuration file.
     Priorities,
-    /// A value of any form. It is not parsed: the only thing examined is whether it is empty.
+    /// The setting's value may have any form. It is not parsed, and is only checked for being empty.
     Any,
 }
 

@@ -69,7 +69,8 @@ const fn row(
     }
 }
 
-/// Returns the three names of a setting whose flag has the same name in Xebec as in the kubelet: `field`, followed by `flag` twice.
+/// Returns a setting's three names: its KubeletConfiguration field, and its flag in the kubelet and in Xebec. It is for settings whose flag
+/// has the same name in both, so `flag` appears twice.
 const fn same(field: &'static str, flag: &'static str) -> [&'static str; 3] {
     [field, flag, flag]
 }

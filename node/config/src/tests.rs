@@ -267,7 +267,7 @@ fn flags_and_files_of_an_existing_kubelet_are_translated_into_xebec_flags() {
 }
 
 #[test]
-fn the_memory_throttling_factor_is_a_fraction() {
+fn the_memory_throttling_factor_must_be_a_number_above_zero_and_at_most_one() {
     let settings = of_file("memoryThrottlingFactor: 0.9").unwrap();
     assert_eq!(settings.fields()["memoryThrottlingFactor"], json!(0.9));
     for wrong in ["0", "1.5", "NaN", "high"] {

@@ -27,7 +27,8 @@ const fn only(
     }
 }
 
-/// Creates a row like [`only`], but any other value fails the start.
+/// Creates the table row of a kubelet setting for which Xebec supports only the `accepted` values. Any other value makes the agent fail to
+/// start, whereas with a row from [`only`] it causes a warning.
 const fn strict(
     field: &'static str,
     flag: &'static str,

@@ -8,7 +8,7 @@ use k8s_openapi::jiff;
 
 /// First delay before a crashed container is started again; also for image pulls.
 pub(crate) const INITIAL: SignedDuration = SignedDuration::from_secs(10);
-/// The longest delay.
+/// The longest delay of the backoff.
 pub const MAX: SignedDuration = SignedDuration::from_secs(300);
 
 /// The retry backoff of one operation that may fail repeatedly.
@@ -19,7 +19,8 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the backoff after another attempt at `now`. `event` is the time of the failure that caused it, such as a container's exit.
+    /// Returns the backoff that follows `previous` when another attempt is made at `now`. `event` is the time of the failure that made the
+    /// attempt necessary, such as a container's exit.
     pub fn next(previous: Option<Backoff>, event: Timestamp, now: Timestamp) -> Backoff {
         let delay = match previous {
             Some(b) if !b.expired(event) => (b.delay * 2).min(MAX),

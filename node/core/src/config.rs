@@ -1,7 +1,7 @@
-//! The agent's configuration: one typed struct, filled by the binary from flags and files.
+//! The agent's configuration: one typed struct, which the binary fills from flags and files.
 //!
-//! It is here so that no other file reads flags, environment or configuration files. It must not know what the values
-//! are used for.
+//! The struct exists so that no other source file reads flags, environment variables or configuration files. This module must not depend on
+//! what the values are used for.
 //!
 //! Upstream: `pkg/kubelet/apis/config`.
 
@@ -127,11 +127,13 @@ pub struct AgentConfig {
     /// The function that encodes a pod as protobuf for the node's pods API. The caller supplies it, because this crate does not know the
     /// protobuf field numbers of a pod.
     pub encode_pod: EncodePod,
-    /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
+    /// The cluster's settings, if this agent runs on a master. They override the other fields of this struct. It is `None` on a node that
+    /// joined with a token, which reads the settings from the API instead.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
     /// The node's ExternalIPs.
     pub node_external_ips: Vec<IpAddr>,
-    /// The interface towards other nodes, if it is not that of the node's address.
+    /// The name of the network interface through which other nodes are reached. If it is `None`, the interface that has the node's address
+    /// is used.
     pub interface: Option<String>,
     /// The file that lists the resolvers for names outside the cluster, if it is not the host's.
     pub resolv_conf: Option<PathBuf>,
@@ -177,7 +179,7 @@ pub struct AgentConfig {
     pub runtime: RuntimeConfig,
     /// The folder of new local volumes, if it is not in `data_dir`.
     pub local_storage_path: Option<PathBuf>,
-    /// These settings as the fields of a KubeletConfiguration, for `/configz`.
+    /// The agent's settings, expressed as the fields of a KubeletConfiguration. The endpoint `/configz` serves them.
     pub configz: serde_json::Map<String, serde_json::Value>,
     /// The sysctls that pods may set besides the safe ones.
     pub allowed_unsafe_sysctls: UnsafeSysctls,

@@ -1,6 +1,6 @@
-//! Waits for changes in one directory, by inotify.
+//! Waits for changes in one directory, using inotify.
 //!
-//! It must not know what the files are for.
+//! This module must not depend on what the files in the directory are used for.
 
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -40,7 +40,7 @@ impl DirWatch {
         Ok(inotify::add_watch(self.fd.get_ref(), dir, events).map(drop)?)
     }
 
-    /// Waits for the next changes.
+    /// Waits until inotify reports changes in the watched directory, and returns all changes that are pending.
     pub async fn changes(&self) -> std::io::Result<Changes> {
         let mut ready = self.fd.readable().await?;
         let mut changes = Changes::default();

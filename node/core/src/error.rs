@@ -39,7 +39,7 @@ pub enum AgentError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Reservations or CPU settings that the machine cannot meet.
+    /// The configured resource reservations or CPU settings cannot be met on this machine.
     #[error(transparent)]
     Resources(Box<dyn std::error::Error + Send + Sync>),
     /// Another machine has the node's name.

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_level_limit_takes_precedence_over_node_allocatable() {
+    fn downward_api_uses_the_pod_level_limit_and_not_node_allocatable_for_an_unlimited_container() {
         let limits = |memory| json!({"limits": {"memory": memory}});
         let containers = json!([{"name": "a"}, {"name": "b", "resources": limits("32")}]);
         let pod = json!({"spec": {"resources": limits("64"), "containers": containers}});

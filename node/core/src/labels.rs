@@ -17,7 +17,7 @@ pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 pub const TERMINATION_MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
 /// The annotation that holds the container's termination message policy: `File` or `FallbackToLogsOnError`.
 pub const TERMINATION_MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
-/// Annotation: the pod's grace period, in seconds, for a pod whose API object is gone.
+/// The CRI annotation that records the pod's termination grace period, in seconds. It is used to stop a pod whose API object is gone.
 pub const POD_TERMINATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// The annotation that holds the pod's deletion grace period, in seconds.
 pub const POD_DELETION_GRACE: &str = "io.kubernetes.pod.deletionGracePeriod";

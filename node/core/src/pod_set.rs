@@ -1,4 +1,5 @@
-//! An interface to the node's pods for the components that the pod workers depend on: garbage collection, statistics, devices and eviction.
+//! An interface through which garbage collection, statistics, device management and eviction access the node's pods. They need an interface
+//! because the pod workers in turn depend on these components.
 
 use std::sync::Arc;
 

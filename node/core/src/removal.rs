@@ -67,7 +67,8 @@ fn remove_at(
     }
 }
 
-/// Moves a deeply nested directory into `top`, under an unused name.
+/// Moves the deeply nested directory `name` from `parent` up into `top`, the directory that is being removed. It gets a new, unused name
+/// there.
 fn bring_up(parent: BorrowedFd<'_>, name: &CStr, top: BorrowedFd<'_>) -> io::Result<()> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let new_name = format!(".deep-{}", NEXT.fetch_add(1, Ordering::Relaxed));

@@ -23,7 +23,7 @@ pub use throttling::Throttling;
 
 /// Length of a CFS period, in microseconds.
 pub const CPU_PERIOD_US: i64 = 100_000;
-/// The smallest quota that the kernel takes, in microseconds.
+/// The smallest CFS CPU quota that the kernel accepts, in microseconds.
 const MIN_QUOTA_US: i64 = 1000;
 /// The minimum number of cgroup CPU shares that the kernel accepts.
 const MIN_SHARES: i64 = 2;

@@ -16,7 +16,8 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-/// The annotation on Nodes whose agents fence themselves. The pods of such a node may be replaced when it is unreachable.
+/// The annotation that marks a Node as self-fencing: its agent terminates the node's pods when it cannot reach any master. The pods of such
+/// a node may therefore be replaced when the node is unreachable.
 pub const ANNOTATION: &str = "xebec.io/self-fence";
 /// The status reason of a pod that was terminated by self-fencing.
 pub const REASON: &str = "NodeUnreachable";
@@ -34,7 +35,7 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 pub struct Contact(Arc<Mutex<Instant>>);
 
 impl Contact {
-    /// Creates a `Contact` whose last contact is now.
+    /// Creates a `Contact` that records the current time as the last time at which the masters saw this node alive.
     pub fn now() -> Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
     }
@@ -57,8 +58,8 @@ impl Contact {
         }
     }
 
-    /// Returns when the pod must be terminated unless contact is made first, or `None` if it may keep running. The result is a wall-clock
-    /// time, measured with a monotonic clock.
+    /// Returns the time at which this node must terminate the pod if it cannot reach a master before then, or `None` if the pod may keep
+    /// running indefinitely. The remaining time is measured with a monotonic clock, and is added to the wall-clock time `now`.
     pub fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
         let silent = self.0.lock().elapsed();
         let stays = tolerates_for(pod)?.max(MIN_FENCE_DELAY);
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_computes_the_unreachable_toleration_time_as_the_control_plane_does() {
+    fn node_and_control_plane_agree_on_how_long_a_pod_tolerates_the_unreachable_taint() {
         let usual = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
         let forever = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
         check(&json!([]), Some(0));
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn contact_with_a_master_postpones_fencing() {
+    fn contact_with_a_master_postpones_the_time_at_which_a_self_fencing_node_stops_its_pods() {
         let contact = Contact::now();
         let silent = |seconds| {
             let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));

@@ -15,10 +15,10 @@ pub struct Shutdown {
     requested: watch::Sender<bool>,
     /// Whether the agent's service itself is being stopped, which logind cannot cancel.
     is_final: Arc<AtomicBool>,
-    /// How long a shutdown may take to stop the pods. It is `None` once the pods have stopped, and also while a shutdown would leave them
-    /// running.
+    /// The time that a shutdown of the machine may need to stop the node's pods. It is `None` if there is nothing to wait for: either the
+    /// pods have already stopped, or a shutdown would currently leave them running.
     pub pending: watch::Sender<Option<Duration>>,
-    /// On a master, the masters that are alive.
+    /// The addresses of the masters that are alive, by name. It is `None` unless this node is itself a master.
     masters: Option<watch::Receiver<BTreeMap<String, SocketAddr>>>,
 }
 
@@ -36,7 +36,8 @@ impl Shutdown {
         *self.pending.borrow()
     }
 
-    /// Stops the pods because the machine shuts down, or waits for a stop that has begun.
+    /// Requests that all pods stop because the machine is shutting down, and waits until they have stopped. If they are already stopping,
+    /// it only waits.
     pub async fn stop_pods(&self) {
         self.is_final.store(true, Ordering::Relaxed);
         self.set(true);

@@ -106,7 +106,7 @@ impl Pattern {
     }
 }
 
-/// An invalid entry of `--allowed-unsafe-sysctls`, in the kubelet's words.
+/// An error for an invalid entry of `--allowed-unsafe-sysctls`. The messages are the same as the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SysctlPatternError {
     #[error(
@@ -117,7 +117,7 @@ pub enum SysctlPatternError {
     NotNamespaced(String),
 }
 
-/// Why a pod may not set a sysctl, in the kubelet's words.
+/// The reason why a pod may not set a sysctl. The messages have the same text as the kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub enum ForbiddenSysctl {
     #[error("\"{0}\" not allowlisted")]

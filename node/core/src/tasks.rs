@@ -70,7 +70,8 @@ impl Tasks {
             .spawn(check.supervise(self.stop.clone(), start));
     }
 
-    /// Ends this run of the agent; the first reason counts. Never returns, so that the caller is not restarted meanwhile.
+    /// Ends the current run of the agent with `outcome`. If several tasks call this, only the first outcome is used. It never returns, so
+    /// that the calling task is not restarted while the agent stops.
     pub async fn end(&self, outcome: Outcome) {
         let _ = self.outcome.try_send(outcome);
         std::future::pending().await

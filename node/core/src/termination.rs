@@ -1,7 +1,7 @@
-//! The reason why the node itself terminates a pod permanently, and the file that keeps this decision across agent restarts until the API
-//! shows it.
+//! The node's own decision to terminate a pod permanently, with its reason. A file keeps the decision across agent restarts, until the
+//! pod's status in the API shows it.
 //!
-//! Upstream: `KillPodOptions` in `pkg/kubelet/pod_workers.go`. The kubelet keeps no record.
+//! Upstream: `KillPodOptions` in `pkg/kubelet/pod_workers.go`. The kubelet keeps no such file.
 
 use std::collections::HashSet;
 use std::io;
@@ -61,8 +61,8 @@ impl Termination {
     }
 }
 
-/// A directory with a file for each pod that the node terminated and that the API does not yet show as terminated. The pod's own directory
-/// cannot hold it, since that is removed with the volumes.
+/// A directory with one record file for each pod that the node has terminated and that the API does not yet show as terminated. The record
+/// cannot be kept in the pod's own directory, because that directory is removed with the pod's volumes.
 #[derive(Clone)]
 pub struct Records(PathBuf);
 
@@ -127,7 +127,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn termination_record_survives_agent_restart_and_is_removed_with_its_pod() {
+    async fn saved_decision_to_terminate_a_pod_survives_an_agent_restart_and_is_removed_with_the_pod()
+     {
         let directory = tempfile::tempdir().expect("a directory");
         for uid in ["a", "b"] {
             let records = Records::new(directory.path());

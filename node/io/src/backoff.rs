@@ -38,8 +38,8 @@ impl Iterator for WatchBackoff {
 }
 
 impl kube::runtime::utils::Backoff for WatchBackoff {
-    /// Does nothing: only elapsed time resets this backoff. A watcher reports the start of each list as a success, even if the list then
-    /// fails.
+    /// Does nothing, because only elapsed time resets this backoff. A watcher calls this method at the start of each list, which it treats
+    /// as a success even if the list then fails.
     fn reset(&mut self) {}
 }
 

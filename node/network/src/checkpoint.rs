@@ -17,7 +17,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(5);
 /// often, so that a busy cluster does not wear out the disks of its nodes.
 const BYTES_PER_SECOND: u64 = 50_000;
 
-/// A JSON file in `DATA_DIR/agent/network`.
+/// A JSON file in `DATA_DIR/agent/network` that saves network state, such as the last known Services or nodes, for the agent's next start.
 #[derive(Debug, Clone)]
 pub(crate) struct Checkpoint(PathBuf);
 

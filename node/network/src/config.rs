@@ -102,7 +102,7 @@ pub struct Config {
     pub dns: bool,
     /// Whether to announce the addresses of LoadBalancer Services.
     pub load_balancer: bool,
-    /// How Service rules reach the kernel.
+    /// The proxy mode, which selects whether the rules for Services are written with nftables or with iptables.
     pub proxy_mode: ProxyMode,
     /// The port of the proxy's `/healthz` and `/livez`; 0 for none.
     pub proxy_healthz_port: u16,

@@ -58,7 +58,7 @@ pub(crate) struct DnsConfig {
 /// Why the cluster DNS cannot answer.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// The cluster DNS cannot bind any port of its address.
+    /// The cluster DNS cannot bind a socket at its address.
     #[error("cluster DNS cannot listen on {address} ({protocol}): {source}")]
     Listen {
         /// The address that could not be bound.
@@ -84,7 +84,8 @@ fn zone(cluster_domain: &str) -> Result<Name, DnsError> {
     Ok(zone)
 }
 
-/// Serves DNS for these Services in the current process. This is for tests, whose binary has no [`COMMAND`].
+/// Serves DNS for `services` in the current process instead of in a child process. It is for tests, whose binary lacks the subcommand
+/// [`COMMAND`] that runs the DNS server.
 #[cfg(any(test, feature = "testbed"))]
 pub async fn serve_here(
     address: IpAddr,

@@ -21,7 +21,8 @@ const ALL_ADDRESSES: &str = "xebec.io/load-balancer-all-addresses";
 /// The taint with which the cluster autoscaler marks nodes that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// The fields of this node's Node object that other components set.
+/// The settings that the node's network reads from this node's Node object, such as its pod CIDRs and its zone. Other components write them
+/// to the Node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub struct LocalNode {
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pod_cidr_survives_a_restart_and_a_node_object_without_it() {
+    fn saved_pod_cidr_is_kept_across_a_restart_even_if_the_node_object_no_longer_has_one() {
         let directory = tempfile::tempdir().unwrap();
         let node = |cidr: Option<&str>| -> Node {
             serde_json::from_value(json!({"metadata": {}, "spec": {"podCIDR": cidr}})).unwrap()

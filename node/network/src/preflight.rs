@@ -23,7 +23,7 @@ pub struct Preflight {
     pub proxy_mode: ProxyMode,
     /// The interface towards other nodes, from `--network-interface`.
     pub interface: Option<String>,
-    /// Whether the agent runs the container runtime, and so makes the pods' network.
+    /// Whether the agent runs the container runtime itself, and therefore also sets up the pod network.
     pub has_own_runtime: bool,
 }
 

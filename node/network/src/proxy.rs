@@ -123,7 +123,8 @@ impl ProxyConfig {
     }
 }
 
-/// The sources that the service proxy watches, and the destinations of its reports.
+/// The state that the service proxy watches, such as Services and host ports, and the handles through which it reports its health and
+/// problems.
 pub(crate) struct ProxyInputs {
     pub(crate) services: Arc<ServiceCache>,
     /// The checkpoint from the previous run of the agent.

@@ -8,7 +8,8 @@ use health::Check;
 
 use crate::error::NetworkError;
 
-/// How often sysctls and files are read, and how soon a round that failed is repeated.
+/// How often the network's state is polled where no notification reports a change, as for sysctls and files. It is also the delay before a
+/// failed reconciliation of the kernel's network state is retried.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
 /// The duration after which a reconciliation round fails its health check. The round itself continues.
 ///

@@ -77,13 +77,14 @@ impl From<&Config> for RoutesConfig {
     }
 }
 
-/// The health checks and the channel to which the result of each reconciliation of the routes is reported.
+/// The destinations to which each reconciliation of the routes reports its result: two health checks and a channel.
 pub(crate) struct Outputs {
     /// The health check that reports routing failures on this node itself, as opposed to failures that concern only some other nodes.
     pub(crate) check: Check,
     /// The health check for failures that affect only the connectivity to particular other nodes. It does not affect this node's readiness.
     pub(crate) peers: Check,
-    /// The network information that this node's Node object should have.
+    /// The sender of the network information that this node must publish in its Node object, such as its annotations and the condition for
+    /// broken paths to other nodes.
     pub(crate) published: watch::Sender<Option<Published>>,
 }
 

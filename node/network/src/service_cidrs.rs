@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn non_conflicting_service_cidrs_survive_a_restart_even_if_listing_them_is_forbidden() {
+    async fn node_keeps_its_saved_service_cidrs_after_a_restart_even_if_it_may_not_list_them() {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
         let texts = [

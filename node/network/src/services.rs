@@ -14,5 +14,5 @@ pub(crate) use model::{Endpoint, Key, ServicePort, compact};
 pub use model::{Protocol, ServiceInfo, SliceInfo};
 pub(crate) use state::{Change, ServiceState, Snapshot};
 
-/// The name of the checkpoint that has the Services.
+/// The name of the file in which the agent saves the cluster's Services for its next start.
 pub(crate) const CHECKPOINT: &str = "services.json";

@@ -1,5 +1,5 @@
-//! Test support: network namespaces, each owned by a thread that it ends with, and helpers to run single parts of the network in such a
-//! namespace.
+//! Test support: network namespaces, and helpers that run single components of the node's networking in such a namespace. Each namespace is
+//! owned by a thread, and is destroyed when that thread ends.
 
 use std::path::Path;
 use std::process::Command;

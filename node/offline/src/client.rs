@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use crate::request::{REPLAYED, TRUST_BUNDLES, Verb, classify};
 use crate::store::Store;
 
-/// The lifetime that is reported for a replayed token. It is short, so that the token is replaced soon after a master has returned.
+/// The lifetime in seconds that is reported for a stored token when the node hands it out again while no master is reachable. It is short,
+/// so that the token is replaced soon after a master has returned.
 const REPLAYED_TOKEN_SECONDS: i64 = 20;
 
 type Reply = Response<UnsyncBoxBody<Bytes, kube::Error>>;

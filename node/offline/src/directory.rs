@@ -74,8 +74,8 @@ impl Directory {
         Ok(self.written.clone())
     }
 
-    /// Durably makes the files equal to `objects`. Only files that differ or are missing are written, or all of them if the key has
-    /// changed.
+    /// Saves `objects` durably, one file for each, and removes the files of all other objects. Only files that differ or are missing are
+    /// written, or all of them if the encryption key has changed.
     ///
     /// # Errors
     ///
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_with_another_key_fails_until_all_objects_are_written_again() {
+    fn after_the_encryption_key_changes_loading_fails_until_all_objects_are_saved_again() {
         let root = tempfile::tempdir().unwrap();
         let (mut running, key) = (at(&root), root.path().join("key"));
         running.save(&objects(&["a"])).unwrap();

@@ -1,10 +1,10 @@
-//! Determines which stored object an API request is about. Pure.
+//! Determines which of the objects that the node has saved for offline operation an API request asks for. It does no I/O.
 
 use http::{Method, Uri};
 use serde_json::Value;
 
-/// The resources whose objects are stored. VolumeAttachments, CSIDrivers and ResourceClaims are left out on purpose, since what they grant
-/// may belong to another node by now.
+/// The resources whose objects the node saves for use while no master is reachable. VolumeAttachments, CSIDrivers and ResourceClaims are
+/// left out on purpose, because the volumes or devices that a saved copy gives access to may have been assigned to another node since.
 const RESOURCES: [&str; 5] = [
     "configmaps",
     "secrets",
@@ -14,17 +14,18 @@ const RESOURCES: [&str; 5] = [
 ];
 /// The path and the store key of the list of all ClusterTrustBundles. It is stored whole, because pods select bundles by their labels.
 pub const TRUST_BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
-/// The resourceVersion of a list response that is served from the node's stored objects while the node is offline.
+/// The placeholder that a list response has as its resourceVersion if the node is offline and serves the list from its own stored objects.
 pub(crate) const REPLAYED: &str = "offline";
-/// The prefix of the store keys of pods' tokens and certificates, which have no path in the API.
+/// The prefix of the keys under which pods' tokens and certificates are saved in the node's offline store. Other objects are keyed by their
+/// API path, but these have none.
 const TOKENS: &str = "tokens/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
-    /// A list that selects one object by its name, or the list of all ClusterTrustBundles.
+    /// A list request that the offline store can handle. It either selects one object by its name, or lists all ClusterTrustBundles.
     List,
-    /// A watch that continues from a list that a master answered, as opposed to a replayed list.
+    /// A watch that follows a list which a master answered, and not a list which was answered from the offline store.
     Watch,
     /// The watch that follows a list which was answered from the offline store instead of by a master.
     WatchReplayed,

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// The JSON of each object by its key, which is its path in the API.
 pub type Snapshot = BTreeMap<String, Bytes>;
 
-/// The stored objects in memory. Clones share their content.
+/// The in-memory store of the API objects that the node keeps for offline operation. Clones share their content.
 #[derive(Clone, Default)]
 pub struct Store(Arc<Mutex<State>>);
 

@@ -93,7 +93,8 @@ pub struct Pods {
     admission: tokio::sync::Mutex<()>,
     /// The deleted pods that a restore of the cluster has brought back, by uid. Each starts again once its previous worker has ended.
     returned: Mutex<BTreeMap<String, Pod>>,
-    /// The lock that is held while a full list of pods is applied, from the API or from the stored objects.
+    /// The lock that is held while a full list of pods is applied. The list comes from the API server, or from the copies that the node has
+    /// saved on disk.
     listing: tokio::sync::Mutex<()>,
     mirrors: watch::Sender<Mirrors>,
     /// Signals that the worker of a static pod has begun or ended.

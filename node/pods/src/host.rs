@@ -1,4 +1,5 @@
-//! Implements the traits of `interfaces` for a real node. It makes no decisions of its own.
+//! Implements, for a real node, the traits of the module `interfaces` through which pod workers use the container runtime, volumes, the
+//! network and the API. This module makes no decisions of its own.
 
 mod api;
 pub(crate) mod containerd_events;

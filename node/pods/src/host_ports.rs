@@ -69,7 +69,7 @@ impl HostPorts {
         self.replace(uid, Vec::new());
     }
 
-    /// Sets the host ports of the node's built-in service `name`.
+    /// Sets the host ports of a service that is built into the node agent, such as the cluster DNS. `name` identifies that service.
     pub fn set_for_service(&self, name: &str, ports: Vec<HostPort>) {
         self.replace(name, ports);
     }

@@ -40,7 +40,8 @@ pub struct Dependencies {
     pub allocations: Arc<Allocations>,
     pub terminations: Records,
     pub facts: NodeFacts,
-    /// The last contact with the masters, for self-fencing; `None` if self-fencing is not configured.
+    /// The node's last contact with the masters, or `None` if self-fencing is not configured. With self-fencing, a node that cannot reach
+    /// any master terminates its pods before the cluster starts replacements for them.
     pub self_fence: Option<Contact>,
 }
 
@@ -121,7 +122,7 @@ pub trait Runtime: Send + Sync {
 #[async_trait]
 pub trait Volumes: Send + Sync {
     fn pod_dir(&self, uid: &str) -> PathBuf;
-    /// The uids of the pods that have a directory.
+    /// Returns the UIDs of the pods whose directory for volumes exists on this node.
     fn known_pods(&self) -> Vec<String>;
     /// Notifies `changed` of each change of an object that the pod refers to, until [`Self::tear_down`].
     fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>);
@@ -165,7 +166,8 @@ pub trait Resources: Send + Sync {
 /// The node's network: host ports, tunnels and NetworkPolicies.
 #[async_trait]
 pub trait Network: Send + Sync {
-    /// Publishes the addresses of the pod's ready sandbox.
+    /// Passes the addresses of the pod's ready sandbox to the parts of the node's network that need them: host ports, tunnels and
+    /// NetworkPolicy enforcement. `sandbox` is `None` if the pod has no ready sandbox.
     fn publish(&self, pod: &Pod, sandbox: Option<&Sandbox>);
     fn withdraw(&self, uid: &str);
     /// Waits until the pod's NetworkPolicies are enforced in the kernel. `has_run` says whether a container has already run in the pod's

@@ -134,9 +134,10 @@ pub struct ProbeResults {
 /// The progress of a change of the pod's resources (KEP-1287).
 #[derive(Debug, Clone, Default)]
 pub struct Resize {
-    /// The resources last sent to the runtime.
+    /// The resource requests and limits that were last sent to the container runtime, keyed by container name. The pod-level resources have
+    /// their own key.
     pub(crate) actuated: Resources,
-    /// The containers whose last update the runtime has not confirmed.
+    /// The names of the containers for which the container runtime has not confirmed the last update of their resources.
     pub(crate) unconfirmed: BTreeSet<String>,
     /// The reason why the spec's resources are not allocated to the pod: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
@@ -146,7 +147,8 @@ pub struct Resize {
     pub error: Option<String>,
 }
 
-/// The operations on containers that the worker has begun and that the runtime does not record, by container id.
+/// What the pod worker has begun to do to containers and must remember itself, because the container runtime does not record it. An example
+/// is that a container was killed in order to be replaced. Each field is a set of container IDs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Intents {
@@ -203,7 +205,7 @@ impl Observed {
         self.intents.replaced.contains(&container.id) || self.is_before_restart(container)
     }
 
-    /// Whether the agent has killed the container in order to start it again.
+    /// Returns whether the agent has killed this container in order to start a new instance of it.
     pub(crate) fn has_successor(&self, container: &Container) -> bool {
         self.is_replaced(container) || self.intents.interrupted.contains(&container.id)
     }

@@ -6,7 +6,8 @@ pub(crate) enum Fault {
     CancelledSandbox,
     /// A bug injected for testing: a volume whose content cannot be refreshed is treated as not mounted.
     RefreshBlocksStarts,
-    /// A bug injected for testing: after a failed probe, the container's exit code decides whether it is restarted.
+    /// A bug injected for testing: the agent forgets that it has killed a container for a failed liveness probe. The container's exit code
+    /// then decides whether it is restarted.
     ForgottenKill,
     /// Plants the bug that `$(VAR)` in an exec probe is not expanded.
     UnexpandedProbe,

@@ -21,9 +21,10 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::Pods;
 use crate::interfaces::{Runtime, Trigger};
 
-/// The interval of the periodic relist, which runs in addition to events.
+/// The interval at which all containers are listed again from the runtime, in addition to the relists that the runtime's events trigger.
 const SAFETY_PERIOD: Duration = Duration::from_secs(5);
-/// The delays of the relists after an event, since CRI's own state may lag behind the event.
+/// The delays after which the containers are listed again following an event from the container runtime. There are several, because what
+/// CRI lists may lag behind the event.
 const RELIST_DELAYS: [Duration; 3] = [
     Duration::from_millis(20),
     Duration::from_millis(200),
@@ -44,7 +45,7 @@ struct Relist {
 /// The ids and states of all sandboxes and containers of one pod.
 type Signature = Vec<(String, i32)>;
 
-/// Watches the runtime until `stop`.
+/// Watches the container runtime for changes of pods and wakes their workers, until `stop` is cancelled.
 pub async fn run((pods, health): (Arc<Pods>, Health), stop: CancellationToken) {
     let listed = Arc::new(Notify::new());
     let mut pleg = Pleg {
@@ -108,7 +109,8 @@ impl Pleg {
         }
     }
 
-    /// Relists until the result reflects what the events reported.
+    /// Lists the runtime's sandboxes and containers repeatedly, until a listing shows the changes that `triggers` reported or the attempts
+    /// run out.
     async fn relist_until_reflected(&mut self, triggers: &[Trigger]) {
         let mut unknown: Vec<&String> = triggers.iter().flatten().collect();
         unknown.retain(|id| !self.has_seen(id));
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_event_counts_as_reflected_only_when_the_relist_shows_the_exit() {
+    fn container_exit_event_counts_as_handled_only_once_a_relist_shows_the_container_as_exited() {
         let check = |triggers: &[Trigger], changed, alive: &[&str], expect| {
             let alive = alive.iter().map(ToString::to_string).collect();
             let listed = Relist { changed, alive };

@@ -81,7 +81,7 @@ pub struct Probes {
     deps: Arc<Dependencies>,
     changed: Arc<Notify>,
     results: Results,
-    /// Tasks of each probed container.
+    /// The probe tasks of each container that has probes, keyed by container id.
     running: BTreeMap<String, Running>,
     /// Whether the first sync has happened. The containers that run at the first sync were started by an earlier run of the agent.
     has_synced: bool,
@@ -110,7 +110,7 @@ impl Probes {
         self.changed.notified().await;
     }
 
-    /// Returns the current probe results.
+    /// Returns the current probe results of each container, keyed by container id.
     pub fn results(&self) -> BTreeMap<String, ProbeResults> {
         self.results.lock().clone()
     }

@@ -18,12 +18,12 @@ enum Target {
     HostPort(u16),
 }
 
-/// The permitted tunnel destinations of all pods, keyed by uid.
+/// The addresses and host ports to which a master may connect through this node's tunnel, keyed by the uid of the pod that they belong to.
 #[derive(Default)]
 pub struct TunnelTargets(Mutex<HashMap<String, Vec<Target>>>);
 
 impl TunnelTargets {
-    /// Sets the tunnel destinations of a pod. Without a ready sandbox it has none.
+    /// Sets the addresses of this pod that a master may connect to through the node's tunnel. A pod without a ready sandbox has none.
     pub fn set(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
         let targets: Vec<Target> = match sandbox.filter(|sandbox| sandbox.ready) {
             None => Vec::new(),

@@ -31,8 +31,9 @@ pub const POD_LEVEL: &str = "/pod";
 /// Resource requirements keyed by container name. The pod-level resources have the key [`POD_LEVEL`].
 pub type Resources = BTreeMap<String, ResourceRequirements>;
 
-/// Returns the key under which the pod-level resources that `container` took its limits from are stored. Such an entry exists during a
-/// resize, while those resources differ from the ones under [`POD_LEVEL`].
+/// Returns the key of a special entry in a pod's map of resources by container. The entry holds the pod-level resources from which
+/// `container` has inherited its current limits. It exists only during a resize, while those resources differ from the pod-level resources
+/// under the key [`POD_LEVEL`].
 pub fn inherited_key(container: &str) -> String {
     format!("{container}{POD_LEVEL}")
 }
@@ -56,7 +57,7 @@ struct Entry {
     pod: Arc<Pod>,
     allocation: Allocation,
     pending: Option<Waiting>,
-    /// The sequence number of the pod's pending request; the pod that has waited longest has the smallest.
+    /// The sequence number of the pod's pending resize request. The pod that has waited longest has the smallest number.
     since: u64,
     worker: Arc<Notify>,
 }
@@ -95,7 +96,8 @@ impl Allocations {
         Allocations { swap, ..self }
     }
 
-    /// Adds a pod, with the allocation that it had before the agent's restart, or else with the resources that it requests.
+    /// Adds a pod to the node's resource allocations. The pod gets the resources that were allocated to it before the agent's restart or,
+    /// if none are on record, those that it requests.
     pub fn add(&self, pod: &Arc<Pod>, worker: &Arc<Notify>) {
         let uid = spec::uid(pod);
         let directory = self.pods_dir.join(uid);
@@ -127,7 +129,8 @@ impl Allocations {
         self.state.lock().pods.insert(uid.into(), entry);
     }
 
-    /// Records that all pods of the node have been added.
+    /// Records that all of the node's pods have now been added to the allocations, so that the free resources are known. It then retries
+    /// the resizes that were deferred.
     pub fn complete(&self) {
         let mut state = self.state.lock();
         state.complete = true;
@@ -232,7 +235,8 @@ impl Allocations {
         }
     }
 
-    /// Decides one pod's resize by comparing its spec with the free resources.
+    /// Decides whether the in-place resize of the pod `uid` can be granted, by comparing the resources in its spec with the node's free
+    /// resources. If so, it allocates the new resources. Otherwise it records the resize as deferred or infeasible.
     fn decide(&self, state: &mut State, uid: &str) {
         let Some(entry) = state.pods.get_mut(uid) else {
             return;

@@ -88,8 +88,8 @@ fn released_resources_go_to_the_pod_with_the_highest_priority() {
     assert_eq!(node.ask(&high), "600m");
 }
 
-/// Checks that allocations survive a restart of the agent. A newer spec in the API at that time is a resize request, and not the
-/// containers' allocation.
+/// Checks that the resources allocated to a pod's containers survive a restart of the agent. If the pod's spec in the API has different
+/// resources after the restart, the agent treats them as a request to resize, and not as already allocated.
 #[test]
 fn allocations_survive_a_restart_of_the_agent() {
     let node = Node::new();

@@ -79,7 +79,7 @@ pub struct Cgroups {
     cpu_manager: CpuManager,
     swap: Swap,
     throttling: Option<Throttling>,
-    /// The lock that is held while limits are set.
+    /// The lock that is held while resource limits are written to cgroups.
     writing: Arc<Mutex<()>>,
     requests_changed: Arc<Notify>,
 }
@@ -192,8 +192,8 @@ impl Cgroups {
         &self.cpu_manager
     }
 
-    /// Returns the driver that manages an existing cgroup. containerd keeps a sandbox's driver for all its containers, even after its
-    /// configuration has changed.
+    /// Returns the cgroup driver (cgroupfs or systemd) that manages an existing cgroup. This may differ from the configured driver, because
+    /// containerd keeps using a sandbox's original driver for all of its containers, even after containerd's configuration has changed.
     fn driver_of(&self, cgroup: &Cgroup) -> Driver {
         let other = self.driver.other();
         match cgroup {
@@ -298,7 +298,8 @@ impl Cgroups {
         limits
     }
 
-    /// Returns the limits that the kernel supports, rounded to what the driver can store.
+    /// Returns those of `limits` that the kernel supports. For the systemd cgroup driver, their values are rounded to the precision that
+    /// systemd can store.
     fn expressible(&self, driver: Driver, mut limits: Vec<Limit>) -> Vec<Limit> {
         limits.retain(|limit| self.tree.supports(*limit));
         match driver {

@@ -1,7 +1,7 @@
-//! The CPU manager. With the static policy, containers of Guaranteed pods that request whole CPUs get CPUs of their own, and all
-//! others share the rest.
+//! The CPU manager. With the static policy, containers of Guaranteed pods that request whole CPUs get CPUs of their own, and all other
+//! containers share the remaining CPUs.
 //!
-//! A pod holds its CPUs from its admission until it has ended. It must not know how pods are admitted or started.
+//! A pod holds its CPUs from its admission until it has ended. This module must not know how pods are admitted or started.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager`.
 

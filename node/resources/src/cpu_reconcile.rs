@@ -53,8 +53,8 @@ pub async fn run(deps: Arc<Dependencies>) {
     std::future::pending().await
 }
 
-/// Moves the running containers to their CPUs once. Returns true if every container has its CPUs, and false otherwise, also while a
-/// container's pod is unknown.
+/// Makes one pass over the running containers, and sets each one's cpuset to the CPUs that the CPU manager has assigned to it. Returns
+/// whether every container now has the right CPUs. The result is also false while a container's pod is unknown.
 async fn reconcile(
     deps: &Dependencies,
     sent: &mut HashMap<String, CpuSet>,

@@ -37,7 +37,7 @@ pub use plugins::Capacities;
 use plugins::DevicePlugins;
 pub use run_options::RunOptions;
 
-/// The retry delay for releasing the devices that a pod of an earlier run has left.
+/// The delay before the agent tries again to release devices that are still allocated to a pod from before the agent's restart.
 const RELEASE_RETRY: Duration = Duration::from_secs(10);
 
 /// The parts of the agent that device management depends on.
@@ -78,7 +78,8 @@ pub struct Devices {
     plugins: Arc<DevicePlugins>,
     dra: Arc<Dra>,
     cri: Cri,
-    /// Set once the checkpoints have been compared with the runtime's containers.
+    /// Set once the device assignments have been recovered from the annotations of the runtime's containers. These annotations take
+    /// precedence over the checkpoint files.
     recovered: OnceCell<()>,
     /// Signals that a plugin, a driver or the health of a device has changed.
     changes: watch::Sender<()>,
@@ -102,7 +103,8 @@ impl Devices {
         self.plugins.capacities()
     }
 
-    /// Allocates the pod's devices and prepares its claims. None of its containers may be running.
+    /// Allocates the pod's devices from device plugins, and has the DRA drivers prepare its ResourceClaims. It must be called only while
+    /// none of the pod's containers is running.
     pub async fn prepare(&self, pod: &Pod) -> Result<(), DeviceError> {
         if !may_use_devices(pod) {
             return Ok(());
@@ -182,7 +184,8 @@ impl Devices {
         }
     }
 
-    /// Releases the checkpointed devices of pods that have no worker to terminate them.
+    /// Releases the devices that the checkpoint assigns to pods which the node no longer knows. Such a pod has no pod worker, which would
+    /// otherwise release its devices.
     async fn release_orphans(&self, pods: &dyn PodSet) {
         while self.recover().await.is_err() {
             tokio::time::sleep(RELEASE_RETRY).await;

@@ -123,7 +123,8 @@ pub struct Traffic {
     pub dropped: u64,
 }
 
-/// The interfaces of the network namespace that a process is in, without loopback and the host's ends of pods' links.
+/// Returns the network interfaces of the network namespace that `process` is in. The loopback interface and the host-side ends of pods'
+/// veth pairs are left out.
 pub fn interfaces(process: u32) -> Vec<Interface> {
     parse_interfaces(&text(&format!("/proc/{process}/net/dev")))
 }

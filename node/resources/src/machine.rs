@@ -105,7 +105,7 @@ fn huge_pages() -> BTreeMap<String, u64> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_a_partial_uid_map_indicates_a_user_namespace() {
+    fn process_counts_as_in_a_user_namespace_only_if_its_uid_map_does_not_cover_all_uids() {
         for (uid_map, expected) in [
             ("", false),
             ("0          0 4294967295", false),

@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_secs(4);
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// The directory in which the host-local IPAM plugin keeps the pod network's leases, relative to the agent's directory.
 const LEASES: &str = "cni/xebec";
-/// Where containerd caches the plugins' results, as `NETWORK-SANDBOX-DEVICE`.
+/// The directory in which containerd caches the results of the CNI plugins, in files named `NETWORK-SANDBOX-DEVICE`.
 const RESULTS: &str = "/var/lib/cni/results";
 
 /// The sandbox id for each leased address; empty if the lease file is empty.
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ip_leases_are_reconciled_with_the_sandboxes() {
+    fn ip_leases_of_missing_sandboxes_are_removed_and_lost_leases_are_written_again() {
         let address = |last: u8| IpAddr::from([10, 42, 0, last]);
         let dir = tempfile::tempdir().expect("a directory");
         let sandboxes = Sandboxes::from([

@@ -31,7 +31,8 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// Creates the runtime for this configuration, without starting anything.
+    /// Creates the handle to the container runtime for this configuration, without starting anything. `own_driver` chooses the cgroup
+    /// driver, and is called only if the agent runs its own containerd.
     pub fn new(
         config: &AgentConfig,
         own_driver: impl FnOnce() -> CgroupDriver,
@@ -168,7 +169,8 @@ fn warn_of_unused_options(options: &RuntimeConfig) {
     }
 }
 
-/// Probes a runtime that the agent cannot restart.
+/// Periodically checks that the container runtime responds, and reports the result in `check`. It is used for an external runtime, which
+/// the agent does not manage and so cannot restart.
 async fn probe(cri: Cri, check: health::Check) {
     let probe = || {
         let cri = cri.clone();

@@ -154,7 +154,8 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// Makes containerd use the CNI configuration and plugins of another provider.
+    /// Makes containerd use the configuration and plugins of a third-party CNI provider, in `/etc/cni/net.d` and `/opt/cni/bin`, instead of
+    /// Xebec's own.
     pub(crate) fn with_cni_provider(mut self) -> Containerd {
         self.paths.cni_conf_dir = PROVIDER_CONF_DIR.into();
         self.paths.cni_bin_dir = Some(PROVIDER_BIN_DIR.into());

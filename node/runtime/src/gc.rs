@@ -37,7 +37,8 @@ pub struct Dependencies {
     pub pull_records: Arc<PullRecords>,
 }
 
-/// Collects the garbage of this node. Cheap to clone.
+/// The garbage collector for this node's unused images, and for the containers, sandboxes and logs that finished pods leave behind. Cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Collector {
     deps: Arc<Dependencies>,

@@ -91,7 +91,8 @@ impl From<Status> for RegistrationError {
     }
 }
 
-/// The identity of a socket file: its inode number and the inode's creation time. A change shows that the socket was replaced.
+/// The identity of a socket file: its inode number, and the seconds and nanoseconds of the inode's change time (`ctime`). A different
+/// identity shows that the socket was replaced.
 type Identity = (u64, i64, i64);
 
 /// The plugin manager: the registration directory, and the handlers for the plugins that appear in it.

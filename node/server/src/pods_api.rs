@@ -27,7 +27,7 @@ use xebec_proto::pods::EventType;
 use xebec_proto::pods::pods_server::PodsServer;
 
 const SOCKET: &str = "pods-api.sock";
-/// How long a watch gathers updates before it takes the next snapshot.
+/// How long a watch of the pods API collects pod updates before it reads the node's pods again and sends the changes as events.
 const BATCH: Duration = Duration::from_millis(50);
 
 /// The node's pods, by uid.
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_reports_what_differs_between_snapshots() {
+    fn pod_watch_reports_pods_that_were_added_modified_or_deleted_between_two_snapshots() {
         for (before, now, expected) in [
             ("", "b=Pending a=Running", "Added a, Added b"),
             ("a=Running", "a=Running", ""),

@@ -24,7 +24,7 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     }
 }
 
-/// On a master, applies the master's current cluster settings to the agent's configuration.
+/// If the agent runs on a master, copies that master's current cluster settings into the agent's configuration.
 pub(super) fn apply_masters(config: &mut AgentConfig) {
     let settings = config.settings.as_mut();
     if let Some(settings) = settings.map(|settings| settings.borrow_and_update().clone()) {
@@ -40,8 +40,8 @@ fn lacks_family(config: &AgentConfig) -> bool {
     })
 }
 
-/// Waits until the agent's configuration is outdated: a master's settings have changed, or the machine has gained the address that it
-/// lacked.
+/// Waits until the agent's configuration is outdated, so that the agent must restart. That happens when the cluster's settings change on
+/// the master that runs this agent, or when the machine gains an address in an IP family for which it had none.
 pub(super) async fn outdated(config: &AgentConfig) {
     let changed = async { config.settings.clone()?.changed().await.ok() };
     let address = async {

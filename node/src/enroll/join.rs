@@ -14,7 +14,8 @@ use super::request::{Purpose, Subject};
 use super::{EnrollError, EnrollToken, Enrolled, TokenClient, TokenSource, request, trust};
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
-/// The number of join attempts per exchange of a pre-shared token, since each exchange creates a Secret.
+/// The number of join attempts that reuse one join token before the pre-shared token is exchanged for a new one. The join token is reused
+/// because each exchange creates a Secret.
 const ATTEMPTS_PER_EXCHANGE: u32 = 20;
 /// The read timeout of connections while joining.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
@@ -94,7 +95,8 @@ impl Enrolled {
         Ok(())
     }
 
-    /// Diagnoses the cause whenever no master serves this node, and tries to recover. Never returns.
+    /// Watches the health check of the node's connection to the API. Whenever it fails, this finds out why the masters do not answer or
+    /// accept the node, and tries to recover. It does not return in normal operation.
     pub(crate) async fn keep_joined(self, client: Client, servers: Servers, tasks: Tasks) {
         let health = &self.config.health;
         loop {

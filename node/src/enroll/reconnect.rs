@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn request_is_retried_only_if_connecting_failed_and_did_so_quickly() {
+    async fn request_is_retried_only_after_a_connection_attempt_that_failed_quickly() {
         for (failures, is_unreachable, time, expected) in [
             (2, true, Duration::ZERO, (true, 3)),
             (usize::MAX, true, Duration::ZERO, (false, ATTEMPTS)),

@@ -1,4 +1,4 @@
-//! Certificate signing requests: what a node requests, and how it waits for the response.
+//! Builds the CertificateSigningRequests with which a node asks for its certificates, and waits until they are signed.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 use super::{EnrollConfig, EnrollError};
 use crate::node_key::NodeKey;
 
-/// The reason with which masters deny a certificate request for the name of another machine.
+/// The reason with which the masters deny a node's certificate request when its node name already belongs to another machine.
 const NAME_IN_USE: &str = "NodeNameInUse";
 
 /// How long a certificate signing request may wait for its certificate before a new request is made, as in the kubelet.

@@ -46,7 +46,8 @@ pub(crate) fn watch(client: &Client) -> impl futures::Stream<Item = ConfigMap> +
 }
 
 impl Enrolled {
-    /// Returns the cluster's settings from the disk. Only a node that has none yet waits for a master.
+    /// Returns the cluster's settings that are saved on this node's disk. If none are saved yet, it waits until it can fetch them from a
+    /// master.
     pub(crate) async fn settings(&self) -> Result<ClusterSettings, AgentError> {
         if let Some(saved) = self.files.settings() {
             return Ok(saved);

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_existing_sysctls_are_set() {
+    fn setting_a_sysctl_succeeds_if_its_file_exists_and_fails_otherwise() {
         let root = tempfile::tempdir().expect("a directory");
         let file = root.path().join("panic");
         std::fs::write(&file, "0\n").expect("a file");

@@ -145,7 +145,8 @@ impl LeaseHolder {
     }
 }
 
-/// Returns the Lease as renewed now. Its owner is set each time, since after a restore the Node may have another uid.
+/// Returns the Lease with its renew time set to now. Its owner reference to the Node is set on every renewal, because the Node may have
+/// another UID after a restore of the cluster.
 fn renewed(mut lease: Lease, node: &Node) -> Lease {
     let name = node.metadata.name.clone().unwrap_or_default();
     lease.metadata.name = Some(name.clone());

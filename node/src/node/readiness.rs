@@ -10,7 +10,8 @@ use node_server::healthz::STARTUP;
 const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
 /// How long a required check may fail before the node is reported NotReady, since that takes all the node's pods out of their Services.
 const GRACE: Duration = Duration::from_secs(5);
-/// How long a required check may fail at the start of an agent whose pods kept running, before the node is reported NotReady.
+/// How long a health check that the node needs to be Ready may fail just after the agent has started, before the node is reported NotReady.
+/// It applies if the node's pods kept running while the agent was down.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// How long the container runtime may be unresponsive, as on an overloaded node, before the node is reported NotReady. Together with the
 /// probe's 5 s, this makes the kubelet's 30 s.
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_checks_that_pods_need_affect_readiness() {
+    fn node_readiness_depends_only_on_the_health_checks_of_components_that_pods_need() {
         let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
         assert_eq!(
             causes(&checks.map(problem)),

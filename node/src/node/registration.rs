@@ -72,8 +72,8 @@ enum Step {
     Refuse,
 }
 
-/// Decides the next registration step from the state and the Node in the API. `restored` says whether the cluster was restored since the
-/// Node was last seen.
+/// Decides the next step of the node's registration, from the registration `state` and the Node object in the API. `key` is this machine's
+/// node key, which is compared with the key on the Node. `restored` says whether the cluster was restored since the Node was last seen.
 fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored: bool) -> Step {
     match (node.map(NodeKey::of), state) {
         (None, Registration::Pending) => Step::Create,
@@ -376,7 +376,8 @@ impl Registrar {
             api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
     }
 
-    /// Returns the agent's annotations for the Node. A value of `None` means that the annotation must be absent.
+    /// Returns the annotations that the agent sets on its Node. `key` is the node's public key, if it has one. A value of `None` means that
+    /// the annotation must be absent.
     fn annotations(&self, key: Option<&str>) -> BTreeMap<&'static str, Option<String>> {
         let config = &self.config;
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();

@@ -86,12 +86,12 @@ pub(super) async fn run(node: Offline, stop: CancellationToken) {
 
 struct Checkpoint {
     node: Offline,
-    /// The directory in which the objects are saved. It is `None` if `--offline-start` is not set and `/run` is on a disk, because Secrets
-    /// must then not be written to disk.
+    /// The directory in which the objects for offline operation are saved. Without `--offline-start`, it is under `/run`, so that Secrets
+    /// stay in memory. It is `None` if that flag is not set and `/run` is not a tmpfs, because Secrets must then not be written to disk.
     directory: Option<Arc<Mutex<Directory>>>,
-    /// The health check of the stored files, which exists only with `--offline-start`.
+    /// The health check that reports errors in reading or writing the checkpoint's files. It exists only with `--offline-start`.
     check: Option<Check>,
-    /// The pods that are in the store, by uid.
+    /// The pods that are currently saved in the checkpoint's files, by UID.
     pods: BTreeMap<String, Arc<Pod>>,
     /// The generation of the offline store when the checkpoint was last saved, and the time of that save.
     saved: Option<(u64, Instant)>,
@@ -119,7 +119,8 @@ impl Checkpoint {
         self.node.config.offline_key_file.is_some()
     }
 
-    /// Runs `call` on a thread that may block, and reports its error.
+    /// Runs `call` with the checkpoint's directory on a thread that may block. Returns its result, or `None` if it fails or there is no
+    /// directory. An error is recorded in the checkpoint's health check if there is one, and is otherwise logged.
     async fn on_files<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut Directory) -> Result<T, DirectoryError> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The keys of the objects that the node stores for a pod.
+//! The keys under which the node's offline store saves the API objects that a pod needs in order to start without a master.
 
 use k8s_openapi::api::core::v1::Pod;
 use node_core::objects::references;

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn atomic_write_keeps_mount_points_and_removes_leftovers_of_a_crash() {
+    fn atomic_write_keeps_unrelated_directories_and_removes_the_leftovers_of_a_crashed_write() {
         let dir = tempfile::tempdir().expect("a directory");
         for name in ["keys", "..2024_01_01_00_00_00.0"] {
             std::fs::create_dir(dir.path().join(name)).expect("made");

@@ -63,7 +63,8 @@ pub(super) struct Claims {
     /// The CSIDriver objects.
     pub(super) policies: Store<CSIDriver>,
     pub(super) records: Records,
-    /// The host's SELinux contexts for containers; `None` if this node does not label containers.
+    /// The content of the host's SELinux file `lxc_contexts`, which defines the contexts for containers. It is `None` if this node does not
+    /// give containers SELinux labels.
     pub(super) selinux_contexts: Option<String>,
     /// The `hostPath` PersistentVolumes that were read, by the pod's uid and its name for the volume.
     pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,

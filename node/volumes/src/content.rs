@@ -47,7 +47,8 @@ struct Content {
     files: Files,
     /// When a token in the files must be renewed.
     refresh_at: Option<Timestamp>,
-    /// The keys and certificates in the files, each with the index of its source.
+    /// The private keys and certificates that the volume's files contain. Each comes with the index of the projected volume's source that
+    /// it belongs to.
     credentials: Vec<(usize, Arc<Credential>)>,
 }
 
@@ -196,7 +197,8 @@ async fn projection(
     }
 }
 
-/// Builds a file that only the pod's user or fsGroup may read, if the pod names either.
+/// Builds a volume file with the content `text` that only the pod's user or its fsGroup may read. If the pod specifies neither a user for
+/// all its containers nor an fsGroup, the file gets the given `mode` instead.
 fn private_file(pod: &Pod, text: String, mode: i32) -> File {
     let user = common_user(pod);
     let group = spec::security_context(pod).and_then(|c| c.fs_group);

@@ -53,7 +53,8 @@ pub enum AccessType {
         /// The type of the file system; empty for the driver's default.
         fs_type: String,
         flags: Vec<String>,
-        /// The group that shall own the files, for a driver that has `mount_group`.
+        /// The id of the group that should own the volume's files. It is only for a driver that applies the pod's `fsGroup` itself (the
+        /// capability `mount_group`).
         group: Option<i64>,
     },
 }

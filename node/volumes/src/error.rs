@@ -130,7 +130,8 @@ pub struct VolumeError {
 /// A volume failure that becomes a [`VolumeError`] once the volume's name has been added where its message needs it.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// A setup error, which is reported under the volume's name in the pod.
+    /// An error in setting up a volume. It is reported in a `MountVolume.SetUp failed` message, with the name that the volume has in the
+    /// pod's spec.
     SetUp(OperationError),
     /// A failure with a complete reason and message, which is reported unchanged.
     Other {

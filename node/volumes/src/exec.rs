@@ -12,7 +12,8 @@ use super::driver::Result;
 /// The maximum length of a program's error message that is passed on, in bytes.
 const MAX_COMPLAINT_BYTES: usize = 600;
 
-/// Each program, with the package that provides it on Debian and Ubuntu, and on other distributions.
+/// The external programs that volumes need. Each entry has the program's name, the package that provides it on Debian and Ubuntu, and the
+/// package that provides it on other distributions.
 const PACKAGES: [(&str, &str, &str); 10] = [
     ("blkid", "util-linux", "util-linux"),
     ("e2fsck", "e2fsprogs", "e2fsprogs"),
@@ -48,8 +49,8 @@ pub(super) fn outcome(program: &str, arguments: &[&str]) -> Result<(i32, String)
     end(program, &mut command(program, arguments)?)
 }
 
-/// Runs a program like `outcome`, but has it keep `file` open, and thus the file's lock. If the program outlives the agent, the next agent
-/// finds the file locked.
+/// Runs a program, and returns its exit code and output as `outcome` does. The program inherits `file`, and so keeps the file's lock held.
+/// If the program outlives the agent, the next agent finds the file locked.
 pub(super) fn outcome_with(
     file: &File,
     program: &str,
@@ -79,7 +80,8 @@ fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
     ))
 }
 
-/// Formats the error message of a program that failed as one line.
+/// Formats the error output `message` of a failed program as one line, `PROGRAM: MESSAGE`. If `message` is empty, `ended` is used instead,
+/// which says how the program ended, such as `exit status: 32`.
 pub(super) fn complaint(program: &str, ended: &str, message: &str) -> String {
     let mut message = message.trim().replace('\n', " ");
     node_io::truncate(&mut message, MAX_COMPLAINT_BYTES);

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::HostPathVolumeSource;
 use super::{Failure, OperationError, Ready, blocking};
 use crate::request::Request;
 
-/// Checks the path, and creates it if its type says so.
+/// Sets up a `hostPath` volume: checks that the path matches the volume's `type`, and creates it if that type asks for it.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.host_path.clone().unwrap_or_default();
     let path = blocking(move || check(&source)).await?;

@@ -49,7 +49,7 @@ pub struct ImageVolume<'a> {
     pub own_users: bool,
 }
 
-/// Mounts and unmounts images.
+/// Mounts and unmounts the container images that pods use as volumes.
 pub struct ImageVolumes {
     pods_dir: PathBuf,
     cri: Cri,
@@ -140,7 +140,8 @@ fn key(pod_uid: &str, volume: &str, image: &str) -> String {
     format!("{DIRECTORY}/{pod_uid}/{volume}/{image}")
 }
 
-/// Returns the volume, snapshotter and image of each snapshot view that a pod may have, read from the paths below `directory`.
+/// Lists the read-only containerd snapshots that may exist for a pod's image volumes. Each is a tuple of volume name, snapshotter and
+/// image, read from a path `VOLUME/SNAPSHOTTER/IMAGE` below `directory`.
 fn views(directory: &Path) -> Vec<(String, String, String)> {
     let names = |directory: PathBuf| {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();

@@ -105,8 +105,8 @@ impl KubeletDir {
         self.root.join("pods-api")
     }
 
-    /// Resolves a driver's endpoint. Returns the socket's path for the agent, and the path under which that driver knows the kubelet
-    /// directory.
+    /// Resolves the socket path `endpoint` that a driver has reported. Returns two paths: the path at which the agent reaches the socket,
+    /// and the path of the kubelet directory as that driver sees it.
     pub fn resolve(&self, endpoint: &str) -> (PathBuf, PathBuf) {
         let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         match path.strip_prefix(WELL_KNOWN) {
@@ -125,7 +125,8 @@ impl KubeletDir {
         }
     }
 
-    /// Translates one of the agent's paths for a driver that sees the kubelet directory at `root`.
+    /// Returns the path under which a driver sees the agent's `path`, given that the driver sees the kubelet directory at `root`. A path
+    /// outside the kubelet directory is returned unchanged.
     pub(super) fn shown(&self, path: &Path, root: &Path) -> PathBuf {
         match path.strip_prefix(&self.root) {
             Ok(rest) => root.join(rest),
@@ -141,8 +142,9 @@ pub fn leave(agent_dir: &Path) -> io::Result<()> {
 
 /// Creates the kubelet directory and returns its path.
 ///
-/// Xebec's first release kept its pods in the agent's directory itself, and such pods are not moved. That release recognizes their mounts
-/// by this path. After a downgrade, it would otherwise delete the files inside mounts that it does not recognize.
+/// Xebec's first release kept its pods directly in the agent's directory. If such pods exist, they are not moved, and the kubelet directory
+/// becomes a symbolic link to the agent's directory. The first release recognizes the pods' mounts by their old paths. If they were moved,
+/// it would not recognize these mounts after a downgrade, and would delete the files inside them.
 fn make_root(agent_dir: &Path) -> io::Result<PathBuf> {
     let root = agent_dir.join(DIRECTORY);
     if !root.exists() && agent_dir.join(PODS).is_dir() {
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pod_directories_created_by_the_first_release_are_not_moved() {
+    fn pod_directories_that_an_older_xebec_created_in_the_agent_directory_stay_in_place() {
         for (has_pods, expect) in [(true, ""), (false, DIRECTORY)] {
             let directory = tempfile::tempdir().unwrap();
             let agent = directory.path().canonicalize().unwrap();
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_translated_to_those_that_the_driver_sees() {
+    fn paths_are_translated_between_the_agents_directory_and_var_lib_kubelet_for_drivers() {
         let kubelet_dir = KubeletDir {
             root: "/data/agent/kubelet".into(),
         };

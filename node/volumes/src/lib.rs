@@ -1,7 +1,9 @@
-//! A pod's volumes on this node: set up before its containers, refreshed when their objects change, torn down after.
+//! Manages a pod's volumes on this node. They are set up before the pod's containers start, refreshed when the API objects behind them
+//! change, and torn down after the containers have ended.
 //!
-//! Each volume is a directory below `DATA_DIR/agent/kubelet/pods/UID/volumes/`, named as the kubelet names it. Setting up is idempotent:
-//! a restart of the agent does it again and changes nothing. It must not know containers, except for the user that they run as.
+//! Each volume is a directory below `DATA_DIR/agent/kubelet/pods/UID/volumes/`, named as the kubelet names it. Setting up is idempotent: a
+//! restart of the agent does it again and changes nothing. This crate must not know anything about containers, except for the user that
+//! they run as.
 //!
 //! Upstream: `pkg/kubelet/volumemanager`, `pkg/volume`.
 
@@ -96,7 +98,7 @@ struct Ready {
     refresh_at: Option<Timestamp>,
 }
 
-/// The pod's volumes, ready to be mounted.
+/// The result of setting up a pod's volumes: their paths on the node, and the other facts that are needed to mount them into containers.
 #[derive(Debug, Clone, Default)]
 pub struct Mounted {
     /// The path of each volume on the node, by the volume's name.
@@ -128,9 +130,10 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    /// Opens the volumes below `agent_dir` in the state in which an earlier run of the agent left them. `node` is this node's object.
-    /// `offline` stores the certificates of pods, unless the node stores nothing for a start without masters. `selinux` is the flag
-    /// `--selinux`.
+    /// Opens the volumes below `agent_dir` in the state in which an earlier run of the agent left them.
+    ///
+    /// `node` is this node's Node object. `offline` is the store in which pod certificates are kept, so that pods can start while no master
+    /// is reachable; it is `None` if the node keeps no such data. `selinux` is the value of the flag `--selinux`.
     pub fn open(
         agent_dir: &Path,
         client: kube::Client,

@@ -81,9 +81,9 @@ pub struct ProvisionedVolume {
 /// The volumes of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalVolumes {
-    /// The directory in which new volumes are created.
+    /// The local volumes in the directory that is currently configured for them. New volumes are created in that directory.
     current: Arc<Node>,
-    /// The directories in which volumes were created earlier.
+    /// The directories that were formerly used for new volumes, and that may still hold some. No new volume is created in them.
     earlier: Arc<[Arc<Node>]>,
 }
 
@@ -99,7 +99,8 @@ struct Node {
     /// The project quotas of the disk on which the volumes' folders are stored, if they are enabled.
     quotas: Option<Quotas>,
     next_project: AtomicU32,
-    /// The lock that is held from checking the free space until it is allocated.
+    /// The lock that is held from the check of the free disk space until the space for a volume is allocated, so that two volumes cannot
+    /// count on the same free space.
     space: Mutex<()>,
     /// One lock per volume, which is held during an operation on that volume.
     busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
@@ -396,7 +397,7 @@ impl Node {
         }
     }
 
-    /// Detaches a volume that is to be deleted, unless it is still in use.
+    /// Prepares the volume `handle` for deletion by detaching its loop device, if it has one. Fails if the volume is still in use.
     fn release(&self, handle: &str) -> Result<()> {
         let folder = self.folders.path(handle)?;
         let (image, data) = (folder.join(IMAGE), Path::new(handle).join(DATA));
@@ -444,8 +445,11 @@ impl Node {
         image::reserve(image, bytes, |more| self.admit(more, new_claim))
     }
 
-    /// Reallocates the blocks that an image released while its deleted volume was kept. No kept volume is removed to make room, because it
-    /// may be about to be restored too. A volume that lacks blocks still has its data, so a failure is not fatal.
+    /// Allocates the disk blocks of a restored volume's image file again. The file released its unused blocks while the volume was deleted
+    /// and only its data was kept.
+    ///
+    /// No other deleted volume is removed to make room, because it may be about to be restored too. A volume that lacks blocks still has
+    /// its data, so a failure is not fatal.
     fn take_again(&self, handle: &str, description: &Description) {
         let _guard = self.space.lock();
         let admit = |more| self.keep.admit_restored(self.unpromised()?, more);
@@ -472,8 +476,8 @@ impl Node {
         self.kept.make_room(self.folders.root(), needed, new_claim)
     }
 
-    /// Returns how many bytes this directory's local volumes take away from the pods' ephemeral storage. It is zero if the directory is on
-    /// another file system.
+    /// Returns how many bytes the local volumes in this storage directory take away from the pods' ephemeral storage. Returns zero if the
+    /// directory is not on the file system that holds the ephemeral storage.
     fn reserved_on_node_fs(&self) -> u64 {
         if self.is_on_node_fs {
             self.folders

@@ -126,7 +126,7 @@ fn publish(path: &Path, access_type: &AccessType, target: &Target) -> Result<()>
     mounts::bind(from, &target.path, target.read_only).map_err(Status::from)
 }
 
-/// Mounts the disk, after it was formatted if it is empty.
+/// Mounts the disk at `staging`. An empty disk is formatted first.
 fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result<()> {
     if mounts::at(staging)?.is_some() {
         return Ok(());

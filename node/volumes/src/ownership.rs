@@ -43,7 +43,7 @@ pub(super) fn apply_fs_group(path: &Path, group: Option<i64>, read_only: bool) -
 }
 
 /// Applies fsGroup to a volume that outlives its pods. With `only_if_needed`, nothing happens if the volume's root directory already
-/// belongs to the group, since that is changed after everything in it.
+/// belongs to the group. The root is changed last, so this shows that everything in it was changed too.
 pub(super) fn set_volume_ownership(
     path: &Path,
     group: i64,
@@ -63,9 +63,9 @@ fn give_tree(path: &Path, gid: u32, read_only: bool) -> io::Result<()> {
     give_all(CWD, &path, gid, read_only, 0)
 }
 
-/// Changes the group of a tree recursively. Another pod may be using the volume and replace a directory with a link to the node's files, so
-/// each file is opened once and its name is not used again. Files that cannot be changed stay as they are, since some servers allow no
-/// change of owners.
+/// Recursively changes the owning group of the files under `name` to `gid`. Another pod may be using the volume, and could replace a
+/// directory with a symbolic link to the node's files. So each file is opened once, and is afterwards accessed only through its descriptor.
+/// Files that cannot be changed are left as they are, because some file servers do not allow ownership changes.
 fn give_all(
     parent: BorrowedFd<'_>,
     name: &CStr,
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fs_group_change_is_skipped_on_request_if_the_volume_root_already_has_the_group() {
+    fn on_root_mismatch_skips_the_ownership_change_if_the_volume_root_has_the_fs_group() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

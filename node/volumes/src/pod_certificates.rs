@@ -45,7 +45,8 @@ struct Source {
     _task: AbortOnDropHandle<()>,
 }
 
-/// A pod's sources, by the name of the volume and the index in its `sources`.
+/// The renewal tasks of one pod's `podCertificate` projections, keyed by the name of the projected volume and the projection's index in
+/// that volume's `sources`.
 type PodSources = HashMap<(String, usize), Source>;
 
 /// The certificates of this node's pods.
@@ -212,8 +213,11 @@ fn saved_in(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("pod-certificates").join(volume)
 }
 
-/// Saves the credentials of a volume's sources, given with their indexes, on a tmpfs that no container sees. The volume's own files do not
-/// suffice for a restart of the agent: they lack the time of renewal, and may lack the key or the certificate.
+/// Saves the credentials of a projected volume's pod certificate sources on a tmpfs that no container sees. Each credential is given with
+/// the index of its source in the volume.
+///
+/// A restarted agent could not recover them from the volume's own files, which lack the time of renewal and may lack the key or the
+/// certificate.
 pub(crate) fn save(
     pod_dir: &Path,
     volume: &str,

@@ -1,5 +1,5 @@
-//! Limits the files that the agent writes for one pod. Most are in memory that is not charged to the pod, and a pod can mount one
-//! object a thousand times.
+//! Limits the total size of the files that the agent writes into one pod's volumes. The limit is needed because most of these files are
+//! kept in memory that is not charged to the pod, and a pod can mount one object a thousand times.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -16,9 +16,10 @@ use crate::driver::AccessMode;
 #[error("multiple SELinux labels found: {}", .0.join(","))]
 pub(super) struct MultipleLabels(Vec<String>);
 
-/// Returns the label with which to mount a PersistentVolume whose driver supports that, or an empty string if the runtime relabels it.
+/// Returns the SELinux label with which to mount a PersistentVolume whose driver supports SELinux mount options. Returns an empty string if
+/// the container runtime relabels the volume's files instead.
 ///
-/// `volume` is the volume's name in the pod. `contexts` is the host's file of container contexts.
+/// `volume` is the volume's name in the pod. `contexts` is the host's file of SELinux contexts for containers.
 pub(super) fn mount_label(
     pod: &Pod,
     volume: &str,

@@ -47,8 +47,9 @@ fn try_bind(volume: &Path, subpath: &str, target: &Path) -> Result<(), Cause> {
     )?)
 }
 
-/// Follows the links in the existing part of a subPath, which may be absolute if they stay in the volume. A container can change them
-/// at any time, so [`resolve`] has the kernel check the result.
+/// Resolves the symbolic links in the existing part of `subpath`, and returns the resulting path relative to `volume`. A link may be
+/// absolute, as long as it leads to a place inside the volume. A container can change the links at any time, so [`resolve`] has the kernel
+/// check the result.
 fn without_links(volume: &Path, subpath: &str) -> Result<String, Cause> {
     let whole = volume.join(subpath);
     let existing = whole
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn subpath_mounts_cannot_escape_their_volume_and_can_be_repeated() {
+    fn subpath_mount_cannot_escape_its_volume_and_may_be_mounted_again_at_the_same_target() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

@@ -1,4 +1,5 @@
-//! Unmounts the volumes of a pod that stays on the node through a shutdown. Its directory and its `emptyDir`s remain.
+//! Unmounts the volumes of a pod that is stopped for a node shutdown but stays assigned to the node. The pod's directory and its `emptyDir`
+//! volumes are kept.
 
 use node_core::mounts;
 

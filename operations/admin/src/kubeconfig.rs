@@ -27,7 +27,7 @@ pub struct Options {
     pub name: Option<String>,
     /// An alternative address of a master, to put in the kubeconfig.
     pub server: Option<String>,
-    /// The namespace of the context, and of the user's role.
+    /// The namespace that is set in the generated kubeconfig's context. It is also the namespace in which the user is granted a role.
     pub namespace: Option<String>,
     /// The new user for whom credentials are issued; `None` keeps the caller's credentials.
     pub user: Option<User>,

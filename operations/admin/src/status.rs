@@ -40,8 +40,8 @@ pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
     problems.0.into_iter().map(|(_, problem)| problem).collect()
 }
 
-/// The problems found, each as the name of who has it and the text `check: cause. Fix: …`. It is a set because two sources may report the
-/// same problem.
+/// The problems that `xebec status` has found. Each is a pair of the name of whatever has the problem, such as a machine, and a text of the
+/// form `check: cause. Fix: …`. It is a set because two sources may report the same problem.
 #[derive(Default)]
 struct Problems(BTreeSet<(String, String)>);
 

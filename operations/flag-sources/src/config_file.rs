@@ -1,4 +1,5 @@
-//! The configuration file: YAML with the flags' names. A flag's type decides what its value means, not YAML's guess.
+//! Reads Xebec's configuration file, a YAML file whose keys are the names of command-line flags. Each value is interpreted according to the
+//! type of its flag, and not according to the type that YAML would infer for it.
 
 mod drop_ins;
 

@@ -34,7 +34,7 @@ impl Flag {
     }
 }
 
-/// The forms in which a flag is written.
+/// Whether a flag takes no value, an optional value or a required value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Takes {
     /// The flag takes no value: `--name`.

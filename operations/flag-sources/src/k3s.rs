@@ -38,7 +38,7 @@ pub fn check_command(name: &OsStr) -> Result<()> {
     }
 }
 
-/// The command whose flags are gathered: `xebec server`, `agent` or `witness`.
+/// The Xebec command for which k3s-style settings are translated (`xebec server`, `agent` or `witness`), with the flags that it accepts.
 pub struct Role {
     pub flags: Flags,
     /// The flags of `xebec server`. Machines in other roles ignore these flags in a configuration file, because all machines may share one
@@ -320,8 +320,8 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Passes on the feature gates in `list` that affect the cluster. Unlike `--feature-gates`, it only warns about gates that are safe to
-    /// ignore.
+    /// Translates the feature gates in the k3s setting `list` that affect the cluster into Xebec's `--feature-gates`. An unsupported gate
+    /// that is safe to ignore only causes a warning here, whereas `--feature-gates` itself would reject it.
     fn feature_gates(&mut self, origin: Origin<'_>, list: &str) {
         const FLAG: &str = "feature-gates";
         for item in Switch::list(list) {

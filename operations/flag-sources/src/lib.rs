@@ -1,6 +1,7 @@
-//! flag-sources: turns configuration files, and the flags and variables of k3s and etcd, into Xebec's own flags.
+//! flag-sources: turns configuration files, and the flags and environment variables of k3s and etcd, into Xebec's own flags.
 //!
-//! It parses no command line of Xebec. The binary describes a command's flags as [`Flags`], and parses the words that it gets back.
+//! This crate does not parse Xebec's command line. The binary passes in a description of a command's flags as [`Flags`], and then parses
+//! the command-line arguments that this crate returns.
 
 pub mod config_file;
 pub mod etcd;

@@ -10,7 +10,8 @@ use serde_json::Value;
 use crate::survey::count;
 use crate::{EncryptionConfig, EncryptionError, Survey, versions};
 
-/// The keys below the prefix that are the old control plane's internal bookkeeping.
+/// The first path segments, below the source cluster's object prefix such as `/registry/`, of the keys that hold the old control plane's
+/// internal bookkeeping instead of objects to import.
 const INTERNAL: [&str; 8] = [
     "ranges",
     "masterleases",
@@ -48,12 +49,13 @@ pub enum ConvertError {
     Damaged(String),
 }
 
-/// Converts the source's keys, which may come in any order. It keeps only a few objects in memory.
+/// Converts the keys and values of the old cluster's datastore for import into Xebec's store. The keys may come in any order. It keeps only
+/// a few objects in memory.
 pub struct Converter {
     prefix: String,
     encryption: EncryptionConfig,
     table: KindTable,
-    /// The built-in kinds, keyed by their path below the prefix, such as `services/specs`.
+    /// The built-in kinds, keyed by their storage path below kube-apiserver's `--etcd-prefix`, such as `services/specs`.
     kinds: HashMap<String, Arc<Kind>>,
     /// The store keys and values that allocate the node ports and IPAddresses of the converted Services. The IPAddresses that the source
     /// cluster already has (from 1.33 on) are tracked in `addresses`, and are removed from this map at the end.
@@ -213,7 +215,8 @@ impl Converter {
         }
     }
 
-    /// Returns the additional keys and values that the store needs, and the survey of the source.
+    /// Ends the conversion. Returns the remaining keys and values to store, which are the allocations of Service addresses and ports, and
+    /// the LoadBalancer Services. Also returns the counts and findings about the source cluster.
     pub fn finish(mut self) -> (BTreeMap<Bytes, Bytes>, Survey) {
         self.allocations
             .retain(|key, _| !self.addresses.contains(key));

@@ -13,7 +13,8 @@ use poly1305::universal_hash::KeyInit;
 use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit, StreamCipher};
 
-/// A function that decrypts a value, given the secret, the value's key in the store, and the data after the prefix.
+/// A function that decrypts a value that kube-apiserver has encrypted. Its arguments are the encryption key, the value's key in the store,
+/// and the data that follows the prefix `k8s:enc:PROVIDER:v1:KEY:`.
 type Decrypt = fn(&[u8], &[u8], &[u8]) -> Option<Vec<u8>>;
 
 const PROVIDERS: [(&str, Decrypt); 3] = [

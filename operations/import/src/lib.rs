@@ -1,8 +1,10 @@
 //! cluster-import: converts another Kubernetes cluster's datastore and keys for Xebec (ADR 0092).
 //!
-//! The caller feeds a [`Converter`] every key of the source, and stores what it returns. Each value is decrypted (`encryption`), converted
-//! to the stored version (`versions`), and noted in a [`Survey`], from which the cluster's settings and the report come. None of that
-//! writes a file or knows Xebec's store. [`migrate`] then moves each machine, and retires the old add-ons.
+//! The caller passes every key of the source cluster to a [`Converter`], and stores what the converter returns. Each value is decrypted
+//! (`encryption`) and converted to its storage version (`versions`). Findings about it are collected in a [`Survey`], from which the new
+//! cluster's settings and the import report are derived. None of these steps writes a file or depends on Xebec's store.
+//!
+//! Afterwards, [`migrate`] switches each machine from k3s or kubeadm to Xebec, and removes the old cluster's add-ons.
 
 mod components;
 mod convert;

@@ -1,7 +1,7 @@
 //! `xebec migrate`: moves one machine from k3s or kubeadm to Xebec, and retires the old add-ons (ADR 0118).
 //!
-//! `unit` reads how the old service is started, `k3s` and `kubeadm` make a `plan` from that, and `xebec install` carries it out.
-//! The old installation's files are only read.
+//! The module `unit` reads from the old service's systemd unit how that service is started. From that, the modules `k3s` and `kubeadm`
+//! build a migration plan (`plan`), which `xebec install` carries out. The old installation's files are read, but never changed.
 
 pub mod addons;
 mod containerd;
@@ -34,7 +34,7 @@ pub struct Options {
     pub skip_unsupported: bool,
 }
 
-/// Xebec's own flags, into which the old settings are translated.
+/// The descriptions of the flags that Xebec accepts. A migration translates the old installation's settings into these flags.
 #[derive(Clone, Copy)]
 pub struct OwnFlags {
     /// A function that returns the description of `xebec server` or `xebec agent`, given the name of the subcommand.
@@ -124,7 +124,8 @@ impl Plan {
         line.into_iter().map(OsString::from).collect()
     }
 
-    /// Completes the plan with the operator's own flags, and with the migration step that must be run first, if any.
+    /// Completes the migration plan. It applies the flags that the operator gave in `overrides`. If the machine's `state` shows that the
+    /// operator must do something else first, such as run `xebec import`, it adds that as a precondition.
     pub fn complete(&mut self, overrides: &[String], state: MachineState) {
         self.preconditions
             .extend(precondition(self.part, state).map(str::to_owned));
@@ -149,7 +150,8 @@ impl Plan {
         Ok(true)
     }
 
-    /// Disables the old service as the last step, once Xebec is installed. Only a node's old service is still enabled at that point.
+    /// Disables the systemd service that ran the node before the migration. This is the last step, once Xebec is installed. It does nothing
+    /// unless the plan migrates a node, because only then is the old service still enabled.
     pub fn disable_old_service(&self) -> Result<()> {
         if self.part == Part::Node {
             machine::output("systemctl", &["disable", self.old_service])?;

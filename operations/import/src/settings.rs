@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use prost::Message;
 use serde_json::Value;
 
-/// An error in determining the old cluster's settings.
+/// An error in determining the settings, such as the address ranges, of the cluster that is being imported.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error(transparent)]
@@ -21,7 +21,8 @@ pub enum SettingsError {
     },
 }
 
-/// The evidence about the old cluster's settings, from the least to the most reliable source.
+/// The hints about the imported cluster's settings that were found in its objects, such as kubeadm's configuration and the flags of its
+/// servers. The fields are ordered from the least to the most reliable source.
 #[derive(Default)]
 pub struct Sources {
     kubeadm: Values,

@@ -40,7 +40,8 @@ pub enum SurveyError {
     Settings(#[from] SettingsError),
 }
 
-/// The counts and findings about the source cluster.
+/// What an import has found in the cluster that it imports: the numbers of objects that were moved, left out or unsupported, and facts such
+/// as the cluster's add-ons and version.
 #[derive(Default)]
 pub struct Survey {
     pub(crate) moved: Counts,
@@ -115,8 +116,9 @@ impl Survey {
         self.minor = self.minor.max(minor.unwrap_or(0));
     }
 
-    /// Returns the key and the value of the StorageClass `local` if the source cluster has no default class. Otherwise the first start
-    /// would create it as the default, and claims without a class would no longer bind to the volumes that were prepared for them.
+    /// Returns the store key and value of a StorageClass `local` that is not the default, for the import to add if the source cluster has
+    /// no default class. Without it, Xebec's first start would create `local` as the default class, and claims without a class would no
+    /// longer bind to the volumes that were prepared for them.
     pub fn local_class(&self) -> Option<(Bytes, Bytes)> {
         if self.has_default_class || self.has_local_class || self.sources.disables("local-storage")
         {
@@ -137,7 +139,7 @@ impl Survey {
         ))
     }
 
-    /// Whether the source has something that Xebec cannot serve.
+    /// Returns whether the cluster that is being imported has something that Xebec does not support.
     pub fn has_unsupported(&self) -> bool {
         !self.unsupported.is_empty()
     }

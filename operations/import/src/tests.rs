@@ -92,7 +92,7 @@ fn object_stored_in_an_older_api_version_is_converted_or_reported() {
 }
 
 #[test]
-fn k3s_settings_are_detected_and_its_finalizers_removed() {
+fn import_detects_the_settings_of_k3s_from_its_nodes_and_removes_the_k3s_finalizers() {
     let line = json!([
         "server",
         "--cluster-cidr",
@@ -160,7 +160,7 @@ fn import_clears_load_balancer_addresses_only_of_services_that_k3s_servicelb_ser
 }
 
 #[test]
-fn imported_object_keeps_fields_of_a_newer_version_and_gains_no_new_ones() {
+fn import_keeps_a_field_of_a_newer_kubernetes_version_but_does_not_add_it_where_missing() {
     let stored = protobuf("storage.k8s.io/v1", "CSINode");
     let old = convert(&mut converter(), "csinodes/a", stored).unwrap();
     assert_eq!(old.get("status"), None);

@@ -19,8 +19,9 @@ use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
 
-/// Decodes and defaults the object with the oldest schema that has all of its fields, so that it gains no field that the source's version
-/// lacks. That version is known only once all objects have been read. Returns `None` if no schema has the object's kind.
+/// Decodes an imported object and applies its defaults, using the oldest supported Kubernetes schema that has all of the object's fields.
+/// That way the object gains no field that the source cluster's Kubernetes version lacks. The source's version cannot be used directly,
+/// because it is known only once all objects have been read. Returns `None` if no schema has the object's kind.
 fn completed(kind: &Kind, object: &Value) -> Result<Option<Value>, ConvertError> {
     let mut found = None;
     for schema in KubernetesVersion::SUPPORTED.map(Schema::of) {

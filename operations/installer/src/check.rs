@@ -41,14 +41,15 @@ pub struct Options {
     pub node_ip: Option<IpAddr>,
     /// The options for detecting the machine's address if no flag gives it.
     pub address_search: Search,
-    /// The cluster's settings. A node knows none before it has joined.
+    /// The cluster-wide settings, or `None` if they are not known. A node does not know them before it has joined the cluster.
     pub settings: Option<ClusterSettings>,
     pub listeners: Vec<Listener>,
     /// The listeners for metrics. They are optional, because a master can also run without them.
     pub optional_listeners: Vec<Listener>,
     /// The error with which a master's start would fail because of its configured addresses, if any.
     pub address_error: Option<anyhow::Error>,
-    /// The findings of the check `security`, which loads a master's flags and files as its start does.
+    /// The failures found by the preflight check `security`, which loads a master's flags and files in the same way as the master does when
+    /// it starts.
     pub security: Vec<PreflightFailure>,
     /// The findings of the check `add-ons`, or `None` if no flag names an add-on that needs a file.
     pub addons: Option<Vec<PreflightFailure>>,

@@ -1,7 +1,8 @@
-//! installer: puts Xebec on a machine as a service, changes its version, and removes it.
+//! installer: installs Xebec on a machine as a service, changes its version, and removes it.
 //!
-//! `check` runs the preflight checks for a [`Role`], `install` and `uninstall` work on this machine, and `upgrade` on all machines of a
-//! cluster. They print for a person, and report the step that failed as an `anyhow` chain. The binary turns flags into their options.
+//! The module `check` runs the preflight checks for a [`Role`]. `install` and `uninstall` work on this machine, and `upgrade` works on all
+//! machines of a cluster. These commands print human-readable output, and report the step that failed as an `anyhow` error chain. The
+//! `xebec` binary converts its command-line flags into their options.
 
 pub mod check;
 pub mod halt;

@@ -163,7 +163,8 @@ fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     changes
 }
 
-/// Stages the first of `files` that runs on the machine. Without files, it stages the machine's previous version.
+/// Prepares the Xebec binary to install on the remote machine, and returns its build information. It copies `files` there in turn until one
+/// of them runs. If `files` is empty, it selects the version that the machine had before.
 async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
     let mut rejections = Vec::new();
     for file in files {

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use crate::detect::{Assigned, Search, addresses};
 
 const POLL: Duration = Duration::from_secs(1);
-/// The number of polls after which a new address on the same interface counts as a change.
+/// The number of consecutive polls in which the same new IP address must be seen before the machine's address counts as changed. It applies
+/// if the new address is on the interface that had the old one.
 const SAME_INTERFACE_POLLS: u32 = 3;
 /// The number of polls after which a new address on another interface counts as a change of the machine's address. It is higher than
 /// `SAME_INTERFACE_POLLS`, because the original interface may be down only for a moment.
@@ -25,7 +26,8 @@ fn check(health: &Health) -> Check {
     )
 }
 
-/// Waits until the machine has a default address, and returns it.
+/// Waits until an address by which other machines can reach this one is detected, and returns it. `search` gives the IP family and,
+/// optionally, the interface to use. In the meantime the health check `address` fails.
 pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
     let check = check(health);
     loop {
@@ -134,8 +136,10 @@ impl Change {
 mod tests {
     use super::*;
 
-    /// Simulates polls of the machine's address, and returns the number (from 1) of the poll that detects a change. Each phase is a number
-    /// of polls, whether eth0 has the current address during them, and the default address as `INTERFACE IP`.
+    /// Simulates polls of the machine's address, and returns the number (from 1) of the first poll that detects a change.
+    ///
+    /// Each of `phases` describes a run of identical polls: how many there are, whether eth0 still has the machine's address, and the
+    /// default address as `INTERFACE IP`.
     fn changed_at(phases: &[(usize, bool, &str)]) -> Option<usize> {
         let mut change = Change::default();
         change.observe(Some("eth0".into()), None);

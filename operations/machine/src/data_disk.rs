@@ -52,11 +52,13 @@ impl Missing {
 /// The data directory of a server or agent.
 pub struct DataDisk {
     data_dir: PathBuf,
-    /// A file in the data directory that exists from the first successful start on.
+    /// The path of a file in the data directory that the service creates at its first successful start. Its presence shows that the
+    /// directory holds the service's data.
     file: PathBuf,
     /// The path of the directory for local volumes. Like the data directory, it must not lead through a dangling symbolic link.
     volumes: Option<PathBuf>,
-    /// The file that records that the service has data, or `None` unless this process is the installed service.
+    /// The path of the marker file that records that the installed Xebec service has data in its data directory. It is `None` unless this
+    /// process is that service.
     record: Option<PathBuf>,
 }
 

@@ -23,7 +23,8 @@ use crate::process::notify_status;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The health report of a server or agent process. A part that the process does not run is `None`.
+/// The health report of a server or agent process: the problems of its master and of its node. `master` or `node` is `None` if the process
+/// does not run that role.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub name: String,

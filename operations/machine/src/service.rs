@@ -53,7 +53,7 @@ pub trait InitSystem: Send + Sync {
     /// Returns an id that changes at each start of the service, and the service's state.
     fn state(&self) -> Result<(String, State)>;
     fn pid(&self) -> Option<u32>;
-    /// The command that prints the end of the log.
+    /// Returns the command line that prints the last `lines` lines of the service's log.
     fn log_command(&self, lines: usize) -> String;
     /// Returns a hint that tells an operator where to find the service's log.
     fn log_hint(&self) -> String;
@@ -141,7 +141,8 @@ impl Service {
         Path::new(&format!("/lib/systemd/system/{}.service", self.name())).exists()
     }
 
-    /// Returns the service under this machine's init system. In an image that is being built, that is the installed init system.
+    /// Returns a handle that controls the service through this machine's init system, systemd or OpenRC. If neither is running, as in a
+    /// machine image that is being built, it uses the one that is installed.
     pub fn init(self) -> Box<dyn InitSystem> {
         let has = |program| node::find_program(program).is_some();
         if !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {

@@ -56,7 +56,7 @@ pub(crate) async fn keep_clearing(store: &Store, quota_bytes: u64) {
     }
 }
 
-/// Clears the store's obsolete alarms once. A starting master runs it before its first write.
+/// Makes one pass over the store's alarms, and clears those whose cause is gone. A starting master runs it before its first write.
 pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
     for Alarm { member_id, kind } in store.known_alarms() {
         let status = store.status();

@@ -36,7 +36,8 @@ const RETRY: Duration = Duration::from_secs(300);
 /// The longest time that the snapshot scheduler sleeps before it reads the clock again. It is short because timers account neither for
 /// changes of the clock nor for the time that a machine is suspended.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// The interval at which the snapshot directory is checked for on-demand snapshots to report.
+/// The interval at which the snapshot directory is checked for the latest on-demand snapshot, so that the master's backup report can show
+/// it.
 const ON_DEMAND_PERIOD: Duration = Duration::from_secs(3);
 /// The disk space that a snapshot must leave free, since the store may share the disk.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -101,7 +102,8 @@ pub struct ScheduleOptions {
 pub struct Tasks {
     /// The task that takes the backups, which runs until it is dropped.
     pub run: BoxFuture<'static, ()>,
-    /// Uploads the last changes to the continuous backup. Await it after `run` was dropped, and before the store stops.
+    /// The future that uploads the store's last changes to the continuous backup. Await it after the future in the field `run` was dropped,
+    /// and before the store stops.
     pub flush: BoxFuture<'static, ()>,
 }
 

@@ -13,7 +13,8 @@ use file_util::text_file;
 use pki::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
 
-/// The files of the bundle. A file that does not exist is not passed on to other masters. To add a file, add a row.
+/// The files of the bundle of CAs, keys, token and settings that all masters share. A file that does not exist is not passed on to other
+/// masters. To add a file to the bundle, add it to this list.
 const FILES: &[&str] = &[
     "tls/ca.crt",
     "tls/ca.key",
@@ -33,9 +34,10 @@ const FILES: &[&str] = &[
     super::settings::FILE,
     super::server_token::FILE,
 ];
-/// The journal file with the complete change of CA or keys that a master is about to write. It exists only during that write.
+/// The path of a journal file that a master writes before it replaces its CA or key files. The journal holds the complete change, and
+/// exists only while those files are being written.
 const TAKING_OVER: &str = "tls/taking-over.json";
-/// The files that every bundle must have.
+/// The files that must be in every bundle, which is the set of CAs, keys and settings that all masters share.
 const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 
 /// The files that all masters share, as a map from each file's path to its content in hexadecimal.
@@ -44,7 +46,7 @@ const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 pub struct Bundle(BTreeMap<String, String>);
 
 impl Bundle {
-    /// Reads the bundle's files that exist below `server`.
+    /// Reads the CAs, keys and settings that all masters share from their files below the directory `server`. Missing files are skipped.
     pub fn read(server: &Path) -> Result<Self> {
         let mut files = BTreeMap::new();
         for name in FILES {
@@ -94,7 +96,7 @@ impl Bundle {
         Ok(knows_ca(&text, hash))
     }
 
-    /// Returns the bundle's files that a rotation of CA or keys replaces.
+    /// Returns those of the masters' shared files that a rotation of the CA or of the keys replaces, with their contents.
     pub fn rotated(&self) -> Result<RotatedFiles> {
         let mut files = RotatedFiles::new();
         for name in ROTATED_FILES {
@@ -106,7 +108,8 @@ impl Bundle {
         Ok(files)
     }
 
-    /// Returns this bundle with these files replaced.
+    /// Returns this bundle of the masters' shared keys with the files that a CA or key rotation changes taken from `files`. Such a file is
+    /// removed if `files` lacks it.
     pub fn with_rotated(mut self, files: &RotatedFiles) -> Self {
         for name in ROTATED_FILES {
             let path = format!("tls/{name}");
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_is_written_completely_even_across_a_crash() {
+    fn writing_of_rotated_ca_and_key_files_is_completed_after_a_crash() {
         let directory = tempfile::tempdir().unwrap();
         let server = directory.path();
         for name in [

@@ -11,11 +11,11 @@ use serde_json::Value;
 use crate::heartbeat;
 use crate::json_key::{self, KeyError};
 
-/// The name of the marker file that exists in `DATA_DIR/server` while the cluster is a restored copy of another cluster. It is for commands
-/// that do not read the store.
+/// The name of the marker file that exists in `DATA_DIR/server` while the cluster is a restored copy of another cluster. Commands that do
+/// not read the store use this file to recognize such a copy.
 pub(crate) const FILE: &str = "copy";
 
-/// The message that explains why a cluster that is a copy uploads no snapshots.
+/// The message that explains why a cluster that was restored as a copy of another cluster uploads no snapshots.
 pub const NO_UPLOAD: &str =
     "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
 

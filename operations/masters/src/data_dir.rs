@@ -15,7 +15,8 @@ use crate::version::{self, Version};
 pub const DATA_DIR: &str = "/var/lib/xebec";
 /// The directories that Xebec makes in a data directory.
 const PARTS: [&str; 3] = ["server", "agent", "witness"];
-/// The paths that only k3s has in its data directory, whose top-level parts have the same names as Xebec's.
+/// The paths that exist in a k3s data directory but never in Xebec's, and so identify one. The top-level directories cannot be used for
+/// that, because they have the same names in both.
 const OF_K3S: [&str; 2] = ["server/cred", "agent/k3scontroller.kubeconfig"];
 const VERSION: &str = "version";
 /// How long to wait for a killed process to exit and release the data directory.
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_directory_of_k3s_or_of_a_much_later_version_is_rejected() {
+    fn data_directory_last_used_by_k3s_or_by_a_much_newer_xebec_is_rejected() {
         let own = version::own().to_string();
         for (file, content, expected) in [
             ("server/version", own.as_str(), None),

@@ -25,7 +25,8 @@ const LEFT_OUT: [&[u8]; 3] = [
 pub enum Kind {
     OnlyInOldData,
     Changed,
-    /// The object exists only in the cluster. It may have been deleted in the old data.
+    /// The object exists in the cluster, but not in the old data that a repair of the master has set aside. It may have been deleted in
+    /// that old data.
     OnlyInCluster,
 }
 
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_creations_updates_and_deletions_are_listed() {
+    fn diff_lists_the_creations_updates_and_deletions_that_only_the_old_data_has() {
         let old = [
             ("same", "a", 2),
             ("updated", "b", 8),

@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 const PERIOD: Duration = Duration::from_secs(1);
 /// The age of the last measurement after which the disk is reported as unresponsive.
 const STALE_AFTER: Duration = Duration::from_secs(8);
-/// How long the store shares its reserved disk space after a pod begins to terminate. The container runtime must write a container's exit
-/// status before its pod can be removed. This time covers a usual grace period.
+/// How long the store makes some of its reserved disk space available to the node on the same machine after a pod begins to terminate. The
+/// container runtime needs the space to write a container's exit status before the pod can be removed. This time covers a usual grace
+/// period.
 const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
@@ -139,7 +140,8 @@ async fn share_reserve(store: &Store) {
     }
 }
 
-/// Watches pods, and shares the store's reserved disk space whenever a pod of this node is terminating. Returns when the watch ends.
+/// Watches pods. Whenever a pod of this node is terminating, it lets the store release a small part of its reserved disk space to other
+/// programs if the disk is full. Returns when the watch ends.
 async fn share_while_pods_terminate(store: &Store) -> Option<()> {
     let status = store.status();
     let own = status.members.iter().find(|m| m.id == status.member_id)?;

@@ -181,7 +181,8 @@ fn event(event: &store::Event) -> StoreEvent {
     }
 }
 
-/// Returns the number of bytes that the journal has added to a transaction. They do not count against the limit on an object's size.
+/// Returns the number of bytes that the entries of the change journal, which records changes for `xebec undo`, add to a transaction. These
+/// bytes do not count against the limit on an object's size.
 fn journal_bytes(txn: &Txn) -> usize {
     /// An upper bound on the bytes that the encoding of one operation adds.
     const OVERHEAD: usize = 32;

@@ -38,7 +38,7 @@ pub struct Masters {
     pub pki: pki::Pki,
     pub living: LivingMasters,
     pub versions: super::Versions,
-    /// The digests of the security settings that all masters must share, keyed by flag.
+    /// A function that returns a digest of each security setting that must be the same on all masters, keyed by the setting's flag.
     pub fingerprints: Box<dyn Fn() -> BTreeMap<&'static str, String> + Send + Sync>,
     /// The status of the automatic snapshots, or `None` if they are turned off.
     pub snapshots: Option<watch::Receiver<backups::Report>>,

@@ -17,10 +17,11 @@ use notice::{Key, Notice};
 pub use notify::notify_of_reset;
 pub use peer_port::PeerPort;
 
-/// The file in `DATA_DIR/server` that stores the notice that stopped this master.
+/// The name of the file in `DATA_DIR/server` that a master has if a restore or reset has left it out of the cluster. The file stores the
+/// signed notice of that restore or reset, which made the master stop.
 pub const FILE: &str = "left-out.json";
 
-/// The error for a master that a restore or reset has left out: its cluster was replaced with the one at `api`.
+/// The error for a master that was not included in a restore or reset of its cluster. The cluster that replaced it serves its API at `api`.
 #[derive(Debug, thiserror::Error)]
 pub enum LeftOut {
     #[error(
@@ -58,8 +59,8 @@ enum Response {
 }
 
 impl Fenced {
-    /// Starts accepting fencing notices for the cluster with the id `cluster`. Fails if an earlier notice has already said that a restore
-    /// or reset replaced that cluster.
+    /// Starts accepting fencing notices for the cluster with the id `cluster`. A fencing notice tells a master that a restore or reset has
+    /// replaced its cluster, so that the master must stop. Fails if this master has already received such a notice for that cluster.
     pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
         self.cluster.get_or_init(|| cluster);
         shown(server, cluster).map_or(Ok(()), |notice| Err(outdated(server, &notice)))
@@ -73,8 +74,8 @@ impl Fenced {
         outdated(server, &notice.expect("`self` holds the sender"))
     }
 
-    /// Handles a signed notice that the cluster was reset. If the notice is valid and ends this master's cluster, it is saved to a file in
-    /// the directory `server`, and the master is told to stop.
+    /// Handles a signed notice that a cluster was reset. If the signature is valid and the notice applies to the cluster that this master
+    /// belongs to, the notice is saved to a file in the directory `server`, and the master is told to stop.
     fn receive(&self, server: &Path, signed: &[u8]) -> Response {
         let (Some(cluster), Ok(key)) = (self.cluster.get(), Key::read(server)) else {
             return Response::TryAgain;
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_signed_notice_that_names_its_cluster_stops_a_master() {
+    fn master_stops_only_for_a_validly_signed_notice_that_its_cluster_was_replaced() {
         // Cluster 1 was reset to 2, and that to 3.
         let sign = |key: &str, cluster, replaces: &[u64]| {
             let notice = Notice {

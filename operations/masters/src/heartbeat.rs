@@ -32,7 +32,8 @@ const TTL_ELECTIONS: f64 = 2.0;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// The timeout of a probe. A master that does not accept a connection in time is not counted as alive for now.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The payload of a probe: enough bytes for a server to see that they are not TLS.
+/// The bytes that are sent to a master to probe whether its process responds. They are just enough for a live TLS server to see that they
+/// are not TLS, and to reject them.
 const NO_TLS: &[u8] = b"\r\n\r\n\r\n";
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_unresponsive_master_is_not_counted_until_it_responds() {
+    async fn an_unresponsive_master_does_not_count_as_alive_until_its_next_heartbeat() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let here = listener.local_addr().unwrap();
         let hangs = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -22,8 +22,8 @@ use crate::join_token::{JoinToken, Token};
 use crate::kubernetes_version::JOINING_VERSION;
 use crate::settings::LastStart;
 
-/// The name of the file in `DATA_DIR/server` that a master has after joining a cluster. It lists the peers from which the master's store
-/// member learns its own member identity.
+/// The name of the file in `DATA_DIR/server` that a master has after joining a cluster. The file lists the other members of the store. The
+/// master's store member asks them for its own member identity.
 pub const FILE: &str = "joined.json";
 
 /// The request in which a joining master describes itself.

@@ -13,7 +13,8 @@ use crate::join_token::{self, JoinToken, Token};
 use crate::pre_shared::{ExchangeError, exchange};
 use crate::unstarted;
 
-/// How long a join request is retried while the cluster is unavailable. It outlasts the expiry of another master's failed join.
+/// How long a join request is retried while the cluster is unavailable. Another master's failed join can block this one until the leader
+/// removes that master's member, so the timeout is longer than the time until that removal.
 const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration::from_secs(60));
 /// The first retry delay. Each further delay is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(1);

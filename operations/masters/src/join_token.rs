@@ -21,7 +21,7 @@ pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const NAME_PREFIX: &str = "bootstrap-token-";
 /// The group that may ask for a node's certificate.
 const AGENT_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
-/// The group that may become a master and is given the cluster's keys.
+/// The user group of the join tokens with which a machine may join as a master. Such a machine is given the cluster's keys.
 const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
 /// The group that may join as the witness, which receives none of the cluster's keys.
 const WITNESS_GROUP: &str = "system:bootstrappers:xebec:witnesses";

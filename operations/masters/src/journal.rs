@@ -10,8 +10,8 @@ use crate::version::Version;
 
 /// The first version that supports the journal. Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
 const SINCE: Version = Version::new(0, 4, 0);
-/// The safety margin, in bytes, for journal entries that are still written after the journal has paused. They come from collection
-/// deletions that are already in progress.
+/// The safety margin, in bytes, for entries that are still written to the change journal after it has stopped recording because of low
+/// space. Such entries come from `deletecollection` requests that were already in progress.
 const IN_FLIGHT_BYTES: u64 = 48 << 20;
 
 /// The state of this master that decides whether the journal must pause.
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_free_space_shrinks_the_journal_rates_it_first_scarce_and_then_critical() {
+    fn space_for_the_journal_is_rated_scarce_and_then_critical_as_disk_or_quota_fills_up() {
         // All in MiB. The reserve on the disk is 64.
         for (used, quota, free, expected) in [
             (790, 1000, 5000, Space::Enough),

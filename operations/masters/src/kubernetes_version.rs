@@ -1,8 +1,8 @@
 //! Changes of the cluster's Kubernetes version and feature gates (ADR 0145).
 //!
 //! Both are settings of the cluster, and a master reads them once, at its start. After a change the masters restart one at a time
-//! (`follower`), and the settings record shows how far they are (`rollout`). The API raises and lowers the version (`api`), unless
-//! something is in the way (`obstacles`).
+//! (`follower`), and the cluster's stored settings record which of them have applied it (`rollout`). The API raises and lowers the version
+//! (`api`), unless a check finds a reason against the change (`obstacles`).
 
 mod api;
 mod follower;
@@ -20,7 +20,7 @@ pub use api::{Change, Listing, Master, PATH};
 pub use follower::Follower;
 pub(crate) use rollout::Rollout;
 
-/// The first version of Xebec in which the Kubernetes version and the feature gates are settings.
+/// The first version of Xebec in which a cluster's Kubernetes version and feature gates can be configured as cluster settings.
 pub const SINCE: Version = Version::new(0, 5, 0);
 /// The key, among the settings of a join request, that holds the joining master's version. The version is sent as a setting because older
 /// masters reject an unknown field in the request, but ignore an unknown setting.

@@ -261,8 +261,11 @@ pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     }
 }
 
-/// Returns the error to report for a failed start. A start may fail on a damaged block before the store has acted on the damage, and must
-/// then still lead to a repair or tell the operator how to recover.
+/// Returns the error to report when a master's start has failed with `error`. If the store has not met damaged data, that is `error`
+/// itself.
+///
+/// A start may fail on a damaged block before the store has reacted to the damage. The returned error must then still lead to a repair, or
+/// tell the operator how to recover.
 pub async fn failed_start(store: &Store, error: Error) -> Error {
     if !store.has_met_damage() {
         return error;

@@ -4,7 +4,7 @@ use api_machinery::{Reason, Status};
 use k8s_openapi::api::core::v1::Node;
 use raft_store::{KeyRange, RangeRequest, Store};
 
-/// The HTTP header that holds the node key of a joining master that runs a node.
+/// The HTTP header in which a joining master that also runs a node sends that node's public key, which identifies its machine.
 pub const HEADER: &str = "xebec-node-key";
 
 /// Returns whether `node` belongs to another machine than the one with the public `key`.

@@ -18,7 +18,7 @@ pub struct Options {
     pub agent_token: Option<String>,
     pub disable_agent: bool,
     pub disable_local_storage: bool,
-    /// The cluster settings that the flags name.
+    /// The values of the cluster settings that this master's command-line flags set, keyed by flag name.
     pub settings: Values,
     /// Whether a new cluster uses IPv6 if the flags name no address range.
     pub suggests_ipv6: bool,

@@ -1,8 +1,8 @@
-//! Tokens that the operator chooses before the cluster exists (docs/adr/0119).
+//! Pre-shared tokens, which the operator chooses before the cluster exists (docs/adr/0119).
 //!
-//! Such a token names no CA, and may be guessable. So it is never sent: a machine and a master prove to each other that they know it
-//! (`handshake`), the machine receives an ordinary join token (`client`, `api`), and joins with that. The store holds the tokens
-//! encrypted (`record`).
+//! Unlike a join token, such a token does not identify the cluster's CA, and it may be guessable. So it is never sent over the network.
+//! Instead, a machine and a master prove to each other that they know it (module `handshake`). The machine then receives an ordinary join
+//! token (`client`, `api`), and joins with that. The store holds the pre-shared tokens in encrypted form (`record`).
 
 mod api;
 mod client;

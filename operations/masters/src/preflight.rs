@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_of_a_join_are_checked_only_while_there_is_no_store() {
+    fn join_flags_are_validated_only_if_the_master_has_no_store_yet() {
         let data_dir = tempfile::tempdir().unwrap();
         let options = |join: Option<&str>| Options {
             data_dir: data_dir.path().to_owned(),

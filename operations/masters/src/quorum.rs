@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn start_continues_after_a_slow_catch_up_under_the_same_leader() {
+    async fn starting_master_retries_its_read_after_a_timeout_even_if_the_leader_does_not_change() {
         let (_stays, leadership) = watch::channel(Leadership {
             leader: Some(1),
             ..Leadership::default()

@@ -18,7 +18,7 @@ pub const PEER: &str = "peer";
 const MAX_LAG: Duration = Duration::from_secs(10);
 /// The round-trip time at or above which a member counts as distant. At this latency, users notice that writes wait for the member.
 const DISTANT: Duration = Duration::from_millis(50);
-/// How long a finished repair is still reported if its old data has been deleted.
+/// How long a finished repair of a store member is still reported, if the member's data from before the repair has already been deleted.
 const REPAIR_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// One member of the store.
@@ -36,7 +36,7 @@ pub struct Redundancy {
     pub healthy_voters: usize,
     /// Whether the cluster has no leader. Healthy voters may still be unable to elect one, for example while one of them has a new address.
     pub lacks_leader: bool,
-    /// The longest round trip to another member.
+    /// The longest round-trip time from this member of the store to another member, in milliseconds.
     pub round_trip_ms: u64,
     /// The problems, each with the subject that it concerns: `master NAME`, `witness NAME` or `masters`.
     pub problems: Vec<(String, Problem)>,

@@ -1,5 +1,5 @@
-//! Lets a master with outdated data rejoin its cluster. `xebec cluster rejoin` stores a request, and the next start executes it, because
-//! only the start knows the master's name and address. The old data is moved aside once the cluster has accepted the join.
+//! Lets a master with outdated data rejoin its cluster. `xebec cluster rejoin` only stores a request. The master executes it the next time
+//! that it starts, because only then are its name and address known. The old data is moved aside once the cluster has accepted the join.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub fn command(server: &Path) -> String {
     }
 }
 
-/// Makes the next start join the cluster of the master at `url`.
+/// Records in the master's directory `server` that its next start must join the cluster of the master at `url`, using `token`.
 pub fn request(server: &Path, url: &str, token: &JoinToken) -> Result<()> {
     staging::finish(server)?;
     staging::check_movable(server, STORE)?;

@@ -1,7 +1,8 @@
 //! Restore and reset, which both turn a stopped master's store into a new single-member cluster (docs/adr/0063).
 //!
-//! Every variant ends by calling [`found`]. That function gives the store a new cluster id, a revision higher than all earlier ones, and a
-//! reset record that stops the masters that are not part of the new cluster. One rename commits all three.
+//! Every kind of restore and reset ends by calling [`found`], which creates the new cluster. It gives the store a new cluster id and a
+//! revision higher than all earlier ones. It also writes a record of the reset, which makes the masters that are not part of the new
+//! cluster stop. One rename commits all three changes.
 
 pub(super) mod record;
 
@@ -148,7 +149,8 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Checks and unpacks the snapshot. `token` is needed if this machine's server token differs from that of the snapshot's cluster.
+    /// Verifies the snapshot and unpacks it into a staging directory, from which the restore is completed later. `token` is needed if this
+    /// machine's server token differs from that of the snapshot's cluster.
     pub fn prepare(
         server: &Path,
         snapshot: &Path,
@@ -213,7 +215,7 @@ impl Restore {
         self.revision
     }
 
-    /// Replaces the store of the master, which must be stopped.
+    /// Completes the restore by replacing the master's store with the restored one. The master must be stopped.
     pub fn commit(mut self) -> Result<Restored> {
         let mut outdated = vec![fencing::FILE, rejoin::FILE, super::join::FILE];
         // Another test of a backup keeps nothing of the last one.
@@ -278,7 +280,8 @@ pub(super) fn only_member(store: &Path) -> RestoreOptions {
     }
 }
 
-/// Returns the cluster that the member's data belongs to, and the cluster that it was restored from, if any.
+/// Returns the ids and members of up to two clusters: the cluster that the stopped member's data belongs to, and the earlier cluster from
+/// which that one was restored, if any.
 fn formers(member: &StoppedMember) -> Result<Vec<Former>> {
     let record = member.get(record::KEY)?;
     let record: Option<Record> = record.and_then(|json| serde_json::from_slice(&json).ok());

@@ -35,7 +35,8 @@ pub use record::{Change, Record, Setting};
 /// The file in `DATA_DIR/server` that holds the local copy of the cluster's settings.
 pub const FILE: &str = "cluster.json";
 pub(crate) const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
-/// The first version that supports changing the settings. Earlier masters neither apply a change nor know the second IP family.
+/// The first Xebec version that supports changing the cluster's settings. Masters of earlier versions neither apply a change nor support a
+/// second IP family (dual-stack).
 const CHANGES_SINCE: Version = Version::new(0, 3, 0);
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -84,7 +85,7 @@ fn check_node_addresses(options: &Options, settings: &ClusterSettings) -> Result
     Ok(())
 }
 
-/// Refuses a master whose flags contradict the cluster, before it becomes a member.
+/// Rejects a joining master whose flags contradict the cluster's settings, before it becomes a member of the store.
 pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
     if let Some(settings) = read(server)? {
         let wanted = settings.with_flags(flags, &Values::new())?;
@@ -95,8 +96,8 @@ pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Applies the flags of this master's start to the cluster's settings, and returns the resulting record. It starts from the settings in the
-/// store, or from `saved` if the store has none.
+/// Applies the flags with which this master was started to the cluster's settings, and returns the resulting settings record. The flags are
+/// applied to the settings in the store, or to `saved` if the store has none.
 pub async fn decide(
     store: &Store,
     options: &Options,
@@ -171,8 +172,10 @@ pub async fn decide(
     Ok(record)
 }
 
-/// Returns whether the store belongs to an existing cluster, for a master that has no settings file. That is so if the store holds the
-/// cluster's keys, because the first start of a new cluster saves the file before it stores the keys.
+/// Returns whether the store belongs to an existing cluster rather than to a new one. It is called on a master that has no settings file.
+///
+/// The cluster exists if the store holds the cluster's keys. The first start of a new cluster saves the settings file before it stores the
+/// keys, so a new cluster never has the keys without the file.
 async fn is_of_an_older_master(store: &Store) -> Result<bool> {
     let request = RangeRequest {
         range: KeyRange::single(Bytes::from_static(crate::stored_keys::KEY)),
@@ -226,9 +229,9 @@ pub(crate) async fn update(
     }
 }
 
-/// Returns the settings record to store under [`KEY`] when a snapshot is restored on a machine that has no readable store. `stored` is the
-/// record in the snapshot. If the new cluster is a copy of the snapshot's cluster, `original` holds the peer URLs of the snapshot's
-/// members.
+/// Returns the record of the cluster's settings to store under [`KEY`] when a snapshot is restored on a machine that has no readable store.
+/// `stored` is the record in the snapshot. `original` is set if the restore creates a separate copy of the snapshot's cluster, and then
+/// holds the peer URLs of the snapshot's members.
 pub(crate) fn restored(
     server: &Path,
     stored: Option<Bytes>,
@@ -278,8 +281,8 @@ pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Byte
     Ok(json.into())
 }
 
-/// Updates the health check that reports whether this cluster is a copy of another one. The check fails only if the copy does not serve an
-/// address at which the original cluster's clients connect.
+/// Updates the health check that reports whether this cluster is a restored copy of another one. The check fails only if the original
+/// cluster has addresses for its clients, such as the API's virtual IP, that this copy leaves to the original and does not serve.
 fn report_copy(record: &Record, check: &Check) {
     let addresses = record
         .original

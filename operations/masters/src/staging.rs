@@ -21,7 +21,7 @@ const REPLACED: &str = "replaced";
 
 #[derive(Serialize, Deserialize)]
 struct Plan {
-    /// The directory to which the old entries are moved, relative to `server`.
+    /// The directory to which the replaced and removed files and directories are moved, as a path relative to `DATA_DIR/server`.
     aside: PathBuf,
     /// The names of the files and directories in `DATA_DIR/server` that are replaced by new ones.
     replace: Vec<String>,
@@ -63,8 +63,8 @@ impl Staging {
         self.server.join(NEW)
     }
 
-    /// Moves the new entries into place, and moves the entries named in `remove` aside. Returns the directory that holds the old entries,
-    /// if there were any.
+    /// Moves the staged files and directories into `DATA_DIR/server`, and moves those named in `remove` out of it. Returns the directory
+    /// that keeps the replaced and removed ones, or `None` if there were none.
     pub fn commit(self, remove: &[&str]) -> Result<Option<PathBuf>> {
         let aside = self.server.join(self.write_plan(remove)?.aside);
         finish(&self.server)?;
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interrupted_commit_leaves_either_the_old_or_the_new_entries() {
+    fn interrupted_replacement_of_server_files_leaves_either_all_old_or_all_new_files() {
         let names = ["store/data", "tls/ca.crt", "left-out.json", "token"];
         let read = |folder: &Path| {
             names.map(|name| fs::read_to_string(folder.join(name)).unwrap_or_default())

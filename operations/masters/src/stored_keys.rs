@@ -20,7 +20,7 @@ use super::{encryption, server_token};
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::server_token_of;
 
-/// The store key of the encrypted bundle. It is outside the prefix of Kubernetes objects.
+/// The store key of the encrypted bundle of CAs and keys that all masters share. It is outside the key prefix of Kubernetes objects.
 pub const KEY: &[u8] = b"/xebec/masters-bundle";
 pub const NO_KEYS: &str = "the store contains no cluster keys";
 /// The maximum number of attempts for a write that conflicts with concurrent writes.
@@ -35,7 +35,8 @@ struct StoredKeys {
     revision: i64,
 }
 
-/// Writes the store's rotated CAs and keys to this master's files, before its certificates are used. Returns whether any file changed.
+/// Copies the rotated CAs and keys from the store to this master's files in `server`. It must run before the master uses its certificates.
+/// Returns whether any file changed.
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     match kept(store, server).await? {
         None => Ok(false),
@@ -50,7 +51,7 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     }
 }
 
-/// Writes this master's keys to the store, unless the store already has the same keys.
+/// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.
 pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
     // It is one of them, and made here if there is none.
     server_token::read_or_create(server)?;
@@ -72,7 +73,8 @@ pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
     bail!("too many conflicting updates of the cluster keys; try again")
 }
 
-/// Rotates the CA or a key on all masters at once: the new files replace the old ones of the same name.
+/// Rotates the CA or a key on all masters at once, by updating the cluster's key files in the store. `change` gets the current files and
+/// returns new ones, which replace the files of the same name. The inner error is that of `change`.
 pub async fn replace<E>(
     store: &Store,
     server: &Path,
@@ -157,8 +159,8 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
     }))
 }
 
-/// Writes the bundle by compare-and-swap, and returns whether it succeeded. `revision` is the expected revision of the entry, or 0 if there
-/// must be none.
+/// Encrypts `bundle`, the masters' certificates and keys, and writes it to the store by compare-and-swap. Returns whether the write
+/// succeeded. `revision` is the expected modification revision of the store entry, or 0 if the entry must not exist yet.
 async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Result<bool> {
     let range = KeyRange::single(Bytes::from_static(KEY));
     let compare = Compare {
@@ -213,7 +215,7 @@ pub fn bundle_of(member: &StoppedMember, token: &Token) -> Result<Bundle> {
     open_bundle(member.get(KEY)?, &server_token_of(member, token)?)
 }
 
-/// Decrypts the bundle in the value of [`KEY`].
+/// Decrypts the bundle of the cluster's keys with the secret of `token`. `encrypted` is the value of the store key [`KEY`].
 pub fn open_bundle(encrypted: Option<Bytes>, token: &JoinToken) -> Result<Bundle> {
     let plain = encryption::decrypt(&token.bootstrap.secret, &encrypted.context(NO_KEYS)?).context(
         "cannot decrypt the cluster keys: --token must be the server token, which was in DATA_DIR/server/token",

@@ -28,7 +28,7 @@ impl Silence {
     }
 }
 
-/// Keeps removing members that were added and never started. Never returns.
+/// Periodically removes the store members that were added to the cluster but have not started in time. This function never returns.
 pub async fn keep_removing(store: &Store) {
     let mut silence = Silence::default();
     loop {
@@ -52,8 +52,9 @@ pub async fn keep_removing(store: &Store) {
     }
 }
 
-/// Returns the ids of the members that were added as voters, have never started and do not respond. Members that respond are left out,
-/// because they are still receiving the data. Learners are left out, because an operator added them.
+/// Returns the ids of the members that were added to become voters, have never started and do not respond. Members that respond are left
+/// out, because they are still receiving the store's data. Members that were added as learners are left out, because an operator added
+/// them.
 async fn silent_members(store: &Store) -> Vec<u64> {
     let (members, health) = (
         store.members(false).await.unwrap_or_default(),
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unstarted_member_expires_only_if_continuously_unresponsive() {
+    fn member_that_never_started_times_out_only_if_it_is_unresponsive_without_interruption() {
         let (mut silence, start) = (Silence::default(), Instant::now());
         for (seconds, silent, expired) in [
             (0, &[1, 2][..], &[][..]),

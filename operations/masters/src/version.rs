@@ -36,8 +36,8 @@ pub fn in_git_version(reported: &str) -> Option<Version> {
     reported.split_once("+xebec.")?.1.parse().ok()
 }
 
-/// Rejects a stopped master's data if version `to` cannot open it. A version opens the data of every earlier version and of the next minor
-/// version.
+/// Rejects a stopped master's data if the Xebec version `to` cannot open it. `last_used_by` is the version that last used the data. A
+/// version can open the data of every earlier version, and data that is at most one minor version newer.
 pub fn check_data(last_used_by: &Version, to: &Version) -> Result<(), SkippedVersion> {
     if last_used_by <= to {
         Ok(())
@@ -86,7 +86,8 @@ pub const FORMATS: [Format; 1] = [Format {
     has_key: is_custom_resource,
 }];
 
-/// Returns whether `key` is that of a custom resource, `/registry/GROUP/…`. Two built-in kinds have such keys too, and are excluded.
+/// Returns whether `key` is the store key of a custom resource, which has the form `/registry/GROUP/…`. CRDs and APIServices are built in
+/// but have keys of that form too, and it returns false for them.
 fn is_custom_resource(key: &[u8]) -> bool {
     let below = key.strip_prefix(b"/registry/").unwrap_or_default();
     let group = below.split(|byte| *byte == b'/').next().unwrap_or_default();
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_accepted_by_later_versions_and_by_at_most_one_minor_version_earlier() {
+    fn data_may_be_opened_by_any_newer_xebec_and_by_one_at_most_one_minor_version_older() {
         for (last, to, opens) in [
             ("0.1.0", "0.3.0", true),
             ("0.1.0", "2.4.0", true),
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_rollback_to_0_4_converts_data() {
+    fn only_a_rollback_to_xebec_0_4_requires_converting_the_data() {
         for (from, to, expected) in [
             ("0.5.0", "0.4.0", Some("0.4")),
             ("0.5.0-rc.1", "0.4.2", Some("0.4")),
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_of_custom_resources_are_classified_as_custom_resources() {
+    fn store_keys_of_custom_resources_are_told_apart_from_those_of_built_in_objects() {
         for (key, waits) in [
             ("/registry/example.com/widgets/a", true),
             ("/registry/configmaps/a.b/c.d", false),

@@ -1,5 +1,6 @@
-//! Tracks which version each master runs, and therefore which formats may be written. A master records its version with each heartbeat. The
-//! first release records no version, and is recognized by a heartbeat that is newer than any record.
+//! Tracks which Xebec version each master runs, and therefore which data formats may be written. A master writes a record of its version
+//! with each heartbeat. A master of Xebec's first release writes no such record, and is recognized by a heartbeat that is newer than any
+//! version record of that master.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -20,8 +20,8 @@ pub use signer::keep_signing;
 
 /// The first version that supports witnesses. Older masters would mistake a witness for a master.
 pub const SINCE: Version = Version::new(0, 3, 0);
-/// The prefix of the store keys that hold each witness's [`Report`]. Each key ends in the witness's member id, as does the key that holds
-/// the response to the report's certificate request.
+/// The prefix of the store keys that hold each witness's [`Report`]. Each key ends in the witness's member id. A report may contain a
+/// certificate request, and the key that holds the response ends in the same id.
 pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
 const CERTIFICATES: &str = "/xebec/witness/certificates/";
 
@@ -48,7 +48,8 @@ fn read(store: &Store, prefix: &str, member: u64) -> Option<KeyValue> {
     store.range_serializable(&request).ok()?.kvs.pop()
 }
 
-/// Reads a witness's report, and returns it with the id of its lease.
+/// Reads the status report that the witness `member` has written to the store, which lists its problems. Returns it with the id of the
+/// lease that its key is attached to.
 fn report(store: &Store, member: u64) -> Option<(Report, i64)> {
     let kv = read(store, REPORTS, member)?;
     Some((serde_json::from_slice(&kv.value).ok()?, kv.lease))

@@ -35,7 +35,8 @@ pub struct Options {
     pub listeners: Vec<TcpListener>,
     pub advertise_address: IpAddr,
     pub is_api_only: bool,
-    /// Whether the API server refuses to connect to the outside addresses that objects name.
+    /// Whether the API server connects only to loopback and to the cluster's own nodes. It then refuses to connect to any other address
+    /// that an API object names.
     pub is_isolated: bool,
     pub local_storage: bool,
     pub controllers: ControllerList,
@@ -140,8 +141,9 @@ impl Cluster {
             .context("cannot create the simulated nodes")
     }
 
-    /// Waits until pods can be created in the namespace `default` and `nodes` are ready for them, then activates the state's admission
-    /// webhooks. While it waits, `awaited` describes what is missing.
+    /// Waits until pods can be created in the namespace `default` and `nodes` are ready for them. Then it stores the admission webhook
+    /// configurations of the saved cluster state that was loaded, which activates them. While it waits, `awaited` describes what is
+    /// missing.
     pub async fn finish_start(&mut self, nodes: &[String], awaited: &mut String) -> Result<()> {
         *awaited = "the ServiceAccount default/default does not exist".into();
         while self.controllers.runs("serviceaccount-controller")
@@ -193,7 +195,7 @@ impl Cluster {
             .then(|| "it still has the not-ready taint".into())
     }
 
-    /// Lets running requests end, removes the cluster's files, and returns its objects.
+    /// Stops the test cluster after its running requests have ended, and removes its files. Returns the objects that its store held.
     pub async fn stop(self) -> State {
         drop(self.tasks);
         self.control_plane.shutdown().await;

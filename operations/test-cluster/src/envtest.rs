@@ -1,5 +1,5 @@
-//! The pieces that controller-runtime's envtest needs besides a [`crate::Cluster`]: a folder of programs, an `etcd`, and processes that end
-//! with the test.
+//! What controller-runtime's envtest needs besides a [`crate::Cluster`]: a directory of programs for `KUBEBUILDER_ASSETS`, a stand-in for
+//! the `etcd` program, and a way to make these processes exit when the test process does.
 
 pub mod assets;
 pub mod etcd;

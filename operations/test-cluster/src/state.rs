@@ -21,7 +21,7 @@ use crate::temp_dir::TempDir;
 const MAGIC: &[u8] = b"{\"xebecState\":";
 const FORMAT: u32 = 1;
 const LOCAL_DRIVER: &str = "local.xebec.io";
-/// The prefixes of the keys of admission webhooks.
+/// The store key prefixes of MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
 pub(crate) const WEBHOOKS: [&str; 2] = [
     "/registry/mutatingwebhookconfigurations/",
     "/registry/validatingwebhookconfigurations/",
@@ -45,7 +45,7 @@ pub(crate) struct Header {
 #[serde(rename_all = "camelCase")]
 struct FirstLine<H> {
     xebec_state: u32,
-    /// The number of further lines, by which a truncated file is recognized.
+    /// The number of lines that follow this first line in the state file. It is used to detect a truncated file.
     keys: usize,
     cluster: H,
 }
@@ -103,7 +103,7 @@ impl State {
         &mut self.header.settings
     }
 
-    /// Returns whether the state contains the driver of the StorageClass `local`.
+    /// Returns whether the saved cluster state contains the CSIDriver object that serves the StorageClass `local`.
     pub fn has_local_storage(&self) -> bool {
         let key = format!("/registry/csidrivers/{LOCAL_DRIVER}");
         self.objects.iter().any(|entry| entry.key == key)
@@ -171,8 +171,8 @@ impl State {
         Ok(Self { header, objects })
     }
 
-    /// Creates a draft of the state file, readable only by its owner because it holds Secrets. An existing file is kept until
-    /// [`Self::write`] has succeeded.
+    /// Creates the temporary file that will replace the state file at `path`. Only its owner can read it, because it holds Secrets. An
+    /// existing state file is kept until [`Self::write`] has succeeded.
     pub fn create_file(path: &Path) -> Result<Draft> {
         ensure!(
             path.is_file() || !path.exists(),

@@ -19,7 +19,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct Confidential {
     values: BTreeSet<String>,
-    /// The paths of the Secrets and ConfigMaps that failing workloads use.
+    /// The API paths of the Secrets and ConfigMaps that failing workloads use. These objects hold further values that must be redacted from
+    /// the report.
     sources: BTreeSet<String>,
 }
 
@@ -64,7 +65,8 @@ impl Confidential {
         );
     }
 
-    /// Returns all collected values, including those in the referenced Secrets and ConfigMaps that the user may read.
+    /// Returns the possibly confidential values that the diagnostic report must redact. They are the values collected so far, plus the data
+    /// of those referenced Secrets and ConfigMaps that the user may read.
     pub async fn resolve(mut self, client: &Client) -> BTreeSet<String> {
         let reads = self.sources.iter().take(MAX_READS).map(async |path| {
             let request = http::Request::get(path).body(Vec::new()).ok()?;

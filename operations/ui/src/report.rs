@@ -17,7 +17,8 @@ const MAX_LOGS: usize = 20;
 const LOG_LIMITS: &str = "tailLines=100&limitBytes=65536";
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the report's sections, each as a title and a text, with one section for each kind of row.
+/// Returns the sections of the diagnostic report, each as a title and a text. There is one section for each kind of object in `rows`, with
+/// one line for each object, up to `MAX_ROWS`.
 pub fn sections(rows: &Rows, secrets: &KnownSecrets) -> Vec<(String, String)> {
     let mut kinds = BTreeMap::<&str, Vec<&Row>>::new();
     for row in rows.values() {

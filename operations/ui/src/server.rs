@@ -51,7 +51,8 @@ const HEADERS: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("x-content-type-options", "nosniff"),
 ];
-/// The maximum number of rows in one line of the stream, which the browser parses without yielding.
+/// The maximum number of table rows in one line of the stream that is sent to the browser. The browser parses each line in one go, during
+/// which the page cannot respond.
 const ROWS_PER_LINE: usize = 250;
 const LOG_LINES: usize = 500;
 
@@ -62,7 +63,8 @@ struct Server {
     on_token: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-/// Serves the UI until the future is dropped. `on_token` receives the token of the first link, and a new token whenever one has been used.
+/// Serves the web UI until the future is dropped. The link that opens the UI contains an access token that works only once. `on_token` is
+/// called with the first such token, and with a new one whenever a token has been used.
 pub async fn serve(
     listener: TcpListener,
     sources: &Sources,
@@ -134,7 +136,8 @@ async fn session(
     Ok(session)
 }
 
-/// Streams all rows, and then their changes. A slow reader skips intermediate states, so nothing queues up for it.
+/// Streams all rows of the web page's tables to the browser, and then the changes to them. A slow reader skips intermediate states, so
+/// nothing queues up for it.
 async fn rows(State(server): State<Arc<Server>>) -> Body {
     let mut view = server.view.clone();
     view.mark_changed();
@@ -153,7 +156,8 @@ async fn rows(State(server): State<Arc<Server>>) -> Body {
 #[derive(Serialize)]
 struct Change<'a>(&'a str, Option<&'a Row>);
 
-/// Encodes the changes from `sent` to `now` as lines that are JSON arrays, followed by an empty array that marks the end.
+/// Encodes the rows that were added, changed or removed between `sent` and `now`. Each line of the result is a JSON array of changes, and a
+/// line with an empty array marks the end.
 fn difference(sent: &Rows, now: &Rows) -> String {
     let changed = now
         .iter()
@@ -204,7 +208,8 @@ async fn changes(
     relay(&server, history::path(&query.unwrap_or_default())).await
 }
 
-/// Streams the API's response to a GET of `path`. A `path` of `None` means that the page sent an invalid name.
+/// Streams the API's response to a GET of `path`. `path` is `None` if the web UI's page has sent an invalid name from which no path could
+/// be built, and the result is then a 400 error.
 async fn relay(server: &Server, path: Option<String>) -> Result<Response, (StatusCode, String)> {
     let request = path.and_then(|path| http::Request::get(path).body(Vec::new().into()).ok());
     let request = request.ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;

@@ -1,5 +1,5 @@
-//! Fills rows from the API, once or by watches. A source that cannot be read becomes a row of the kind `Notice`, and the other sources
-//! continue.
+//! Reads objects from the API, either once or continuously by watches, and turns them into the rows that the web UI shows. If one kind of
+//! object cannot be read, a row of the kind `Notice` reports that, and the other kinds are still read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -208,8 +208,8 @@ impl Sources {
         self.view()
     }
 
-    /// Returns the confidential values of the workloads that were read. A value that is also the name of an object is not treated as a
-    /// secret.
+    /// Returns the potentially confidential values, such as environment variables and command arguments, of the workloads that the UI has
+    /// read. A value that equals the name or the namespace of an object is left out.
     pub async fn confidential_values(&self) -> BTreeSet<String> {
         let confidential = std::mem::take(&mut *self.confidential.lock());
         let mut values = confidential.resolve(&self.client()).await;
@@ -220,7 +220,8 @@ impl Sources {
         values
     }
 
-    /// Returns the rows that were read and need attention, worst first: workloads, pods without a workload, Services and Ingresses.
+    /// Returns the web UI's rows that need attention, the most severe first. Only the rows of workloads, Services, Ingresses and pods
+    /// without a workload are included.
     pub fn failing(&self) -> Vec<Arc<Row>> {
         let all = self.view();
         let is_shown = |row: &Row| match row.kind {

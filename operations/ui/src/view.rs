@@ -99,7 +99,8 @@ impl<'a> Causes<'a> {
         }
     }
 
-    /// Returns the cause of the row's status from related rows, or `None` if the row itself says all that is known.
+    /// Returns an explanation of the status of `row` that is taken from related rows, such as those of a pod's node, claims or Events.
+    /// Returns `None` if the related rows add nothing to what `row` itself shows.
     fn of(&self, row: &Row) -> Option<String> {
         match row.kind {
             "Pod" if row.level == Level::Warning => self

@@ -1,1 +1,2 @@
-//! This crate is empty: its build script checks the build prerequisites. Cargo runs that script earlier if more crates depend on this one.
+//! This crate has no code. It exists for its build script, which checks the prerequisites for building. Cargo schedules that script earlier
+//! in the build the more crates depend on this one.

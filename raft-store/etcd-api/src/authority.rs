@@ -14,13 +14,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The preface with which every HTTP/2 connection begins.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
-/// The maximum frame size. The HTTP/2 library is configured with no other limit, and rejects larger frames.
+/// The maximum size of an HTTP/2 frame, in bytes. It is the protocol's default. The HTTP/2 library is not configured with a different
+/// limit, so it rejects larger frames.
 const MAX_FRAME: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
-/// The `:authority` value that replaces a URL.
+/// The value that is substituted for an HTTP/2 `:authority` header that holds a whole URL, which Go's etcd client sends and the HTTP/2
+/// library rejects.
 const REPLACEMENT: &[u8] = b"etcd";
 /// Bytes read from the network at a time.
 const READ: usize = 16 * 1024;
@@ -122,7 +124,8 @@ impl Rewriter {
     }
 }
 
-/// Replaces the `:authority` value in a complete HEADERS frame, if the value is a URL.
+/// Replaces the `:authority` value in a complete HTTP/2 HEADERS frame with `etcd` if the value is a URL, which the HTTP/2 library would
+/// reject.
 fn rewrite(frame: &mut Vec<u8>) {
     let flags = frame[4];
     let mut start = FRAME_HEADER;
@@ -322,7 +325,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Rewritten<S> {
     }
 }
 
-/// Returns the rewriter's output for arbitrary bytes that arrive in chunks of `size`.
+/// Passes arbitrary `data` in chunks of `size` bytes through the rewriter of the HTTP/2 `:authority` header, and returns the rewriter's
+/// output.
 pub(crate) fn rewrite_untrusted(data: &[u8], size: usize) -> Vec<u8> {
     let (mut mender, mut out) = (Rewriter::new(), Vec::new());
     for piece in data.chunks(size) {
@@ -372,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn only_authority_values_that_are_urls_are_replaced() {
+    fn authority_header_is_replaced_only_if_its_value_is_a_url() {
         // "http://127.0.0.1:2379" in Huffman's code, as Go's client sends it.
         let coded = b"\x9d\x29\xae\xe3\x0c\x22\xb2\xe0\x5c\x81\x70\x2e\x05\x70\x2a\xef\xff";
         let expect = headers(false, b"etcd");
@@ -390,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn http_1_passes_through_unchanged() {
+    fn http_1_request_passes_through_the_authority_rewriter_unchanged() {
         let (mut mender, mut out) = (Rewriter::new(), Vec::new());
         let request = b"POST /v3/kv/range HTTP/1.1\r\n\r\n";
         request
@@ -402,7 +406,7 @@ mod tests {
     proptest! {
         /// Checks that no input makes the rewriter panic, and that its output does not depend on how the input is split into chunks.
         #[test]
-        fn arbitrary_bytes_never_panic_and_chunking_does_not_change_the_output(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
+        fn authority_rewriter_accepts_any_bytes_and_its_output_does_not_depend_on_the_read_size(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
             let frames = [frame(HEADERS, flags | END_HEADERS, &payload), frame(0, 0, &payload)];
             prop_assert_eq!(rewritten(&frames, size), rewritten(&frames, 4096));
         }

@@ -37,11 +37,12 @@ const CORK_BYTES: usize = 256 * 1024;
 /// The number of loop iterations after which a busy connection yields to other tasks.
 const ROUNDS_PER_YIELD: u32 = 16;
 
-/// Serves an HTTP/2 connection until it closes or, once the front is shut down, until its last call has finished.
+/// Serves an HTTP/2 connection until it closes or, once the etcd API server is shutting down, until the connection's last call has
+/// finished.
 ///
 /// # Errors
 ///
-/// The connection broke.
+/// Fails if the connection breaks.
 pub(crate) async fn serve<IO>(
     io: IO,
     service: Arc<Service>,

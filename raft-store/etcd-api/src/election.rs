@@ -18,7 +18,7 @@ use crate::convert::key_value;
 use crate::front::Front;
 use crate::queue::{LeaveOnDrop, created_at, prefix_of, status, without_code};
 
-/// The number of leader responses that are buffered for an observer.
+/// The maximum number of `LeaderResponse` messages that are buffered for one client of the election service's `Observe` call.
 const OBSERVED: usize = 16;
 
 fn no_leader_key() -> Status {

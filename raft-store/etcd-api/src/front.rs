@@ -75,7 +75,7 @@ pub struct Front {
 }
 
 impl Front {
-    /// Creates the API for `store`. Cancelling `shutdown` ends every stream and listener of this front.
+    /// Creates the etcd API server for `store`. Cancelling `shutdown` ends all of its streams and listeners.
     pub fn new(store: Store, options: Options, shutdown: CancellationToken) -> Self {
         let status = store.status();
         Self {

@@ -89,7 +89,8 @@ impl Front {
         Ok(self.delete_response(response?))
     }
 
-    /// Executes a transaction, and returns the response with the permit that it holds until it is sent.
+    /// Executes a transaction. Returns the response, and a permit for the response's share of the memory budget for responses. The caller
+    /// must hold the permit until the response has been sent.
     pub(crate) async fn handle_txn(
         &self,
         request: pb::TxnRequest,

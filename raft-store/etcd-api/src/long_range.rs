@@ -86,8 +86,10 @@ pub(crate) async fn respond(
     })
 }
 
-/// Sends the chunks of a range response to `pieces`. It stops early if the client has disconnected or reading fails; the response is then
-/// truncated, and the client gets an error.
+/// Sends the chunks of a range response to the channel `pieces`: the chunk `first`, then the key-value pairs, and then the chunk `last`.
+/// The pairs come from `kept` if they are already encoded there, and are otherwise read from `range`.
+///
+/// It stops early if the client has disconnected or reading fails. The response is then truncated, and the client gets an error.
 async fn send(
     range: LongRange,
     first: Bytes,

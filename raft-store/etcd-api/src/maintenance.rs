@@ -1,4 +1,5 @@
-//! The Maintenance service. It refuses `Downgrade`: a stopped member is converted to an older data format by `xebec convert-data`.
+//! etcd's Maintenance service. It rejects the `Downgrade` call, because Xebec downgrades in another way: `xebec convert-data` converts a
+//! stopped member to an older data format.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 
@@ -201,7 +202,8 @@ impl Maintenance for Front {
     }
 }
 
-/// Returns the error message for a downgrade to `version`: either the version is malformed, or this store cannot write its data format.
+/// Returns the error message with which a downgrade to `version` is rejected. The message says either that `version` is malformed, or that
+/// it is not a valid target, because this store cannot write the data format of any other version.
 fn downgrade_fault(version: &str) -> &'static str {
     let mut parts = version.splitn(3, '.');
     let is_number = |part: Option<&str>| part.is_some_and(|part| part.parse::<u32>().is_ok());

@@ -75,7 +75,7 @@ async fn a_truncated_snapshot_stream_ends_with_an_error() {
 /// Checks that the reported etcd version lets kube-apiserver serve consistent reads from its cache. It does that only with versions that
 /// answer progress requests correctly: from 3.4.31 and 3.5.13 on.
 #[tokio::test]
-async fn reported_version_enables_consistent_reads_from_the_api_server_cache() {
+async fn reported_etcd_version_is_new_enough_for_kube_apiserver_to_serve_consistent_cached_reads() {
     let (front, _dir) = front(Options::default()).await;
     let request = Request::new(pb::StatusRequest {});
     let status = Maintenance::status(&front, request).await.unwrap();

@@ -8,16 +8,18 @@ use tonic::Status;
 
 use crate::front::Front;
 
-/// A waiter's position in the queue.
+/// A client's position in the wait queue of an etcd lock or election.
 pub(crate) struct Ticket {
     pub key: Vec<u8>,
     /// The create revision of the waiter's key. Earlier waiters have smaller revisions.
     pub revision: i64,
-    /// The store's revision when the waiter's key was created, or was found to exist already.
+    /// The store's revision at the time when a client joined the wait queue of a lock or an election. That is when the client's key in the
+    /// queue was created, or was found to exist already.
     pub header_revision: i64,
-    /// The waiter's key and value, if the key already existed.
+    /// The key and value with which this client waits for a lock or an election, if that key already existed when the client joined the
+    /// queue.
     pub found: Option<KeyValue>,
-    /// Whether this waiter was at the front of the queue at the revision `header_revision`.
+    /// Whether this client was first in the wait queue of the lock or election at the revision `header_revision`.
     pub is_first: bool,
 }
 
@@ -154,7 +156,8 @@ impl Front {
     }
 }
 
-/// Builds the range request for the oldest key under `prefix`, which is that of the first waiter.
+/// Builds the range request for the key under `prefix` that was created first. That key belongs to the client that is first in the queue of
+/// an etcd lock or election.
 fn oldest_key(prefix: &[u8]) -> store::RangeRequest {
     store::RangeRequest {
         range: KeyRange::prefix(prefix.to_vec()),

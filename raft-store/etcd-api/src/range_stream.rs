@@ -23,7 +23,7 @@ use crate::front::Front;
 use crate::limits::{MAX_RANGE_STREAMS, UNREAD_TIMEOUT};
 use crate::until::until;
 
-/// The number of keys that are listed at once, without their values.
+/// The number of keys that one read of a streamed range lists. That read fetches only the keys, and their values are read separately.
 const KEYS_PER_PAGE: i64 = if cfg!(test) { 100 } else { 50_000 };
 /// The number of keys that are read for one chunk of the stream if the chunk's size in bytes is not known in advance.
 const KEYS_PER_CHUNK: usize = 16;
@@ -127,9 +127,11 @@ impl Reader {
         }
     }
 
-    /// Reads, page by page, a range that has a limit or a past revision. A read with a limit is slow, because it also counts all keys
-    /// beyond the limit. So only the few reads that list a page of keys have a limit, and the values are read without one. As in etcd, the
-    /// stream fails if its revision is compacted meanwhile.
+    /// Reads, page by page, a range that has a limit or a past revision.
+    ///
+    /// A read with a limit is slow, because it also counts all keys beyond the limit. So each page is read in two steps: one read with a
+    /// limit lists the page's keys, and reads without a limit then fetch their values. As in etcd, the stream fails if its revision is
+    /// compacted meanwhile.
     async fn read_pages(&self, request: RangeRequest) -> Result<pb::RangeResponse, Status> {
         let mut left = Some(request.limit).filter(|n| *n > 0).unwrap_or(i64::MAX);
         let mut listing = RangeRequest {

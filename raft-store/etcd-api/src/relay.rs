@@ -1,5 +1,5 @@
-//! Serves all calls except the few performance-critical ones. It relays their HTTP/2 streams to and from the gRPC services, through
-//! ordinary routing.
+//! Serves all calls of the etcd API except the few performance-critical ones. It passes each call's HTTP/2 stream to the ordinary gRPC
+//! router, and sends the service's response back on that stream.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

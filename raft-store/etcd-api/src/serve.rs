@@ -222,7 +222,8 @@ where
     }
 }
 
-/// Serves an HTTP/1 connection on the runtime for slow work, because its requests are few and some take long.
+/// Serves an HTTP/1 connection on the separate tokio runtime that is kept for slow work. That runtime is used because HTTP/1 requests are
+/// few and some of them take long.
 async fn elsewhere<S>(stream: S, service: Arc<Service>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -106,7 +106,7 @@ fn message(event: &store::Event, prev_kv: bool) -> mvccpb::Event {
     }
 }
 
-/// Returns the encoding of the event without its previous state. It is computed once for all watchers.
+/// Returns the protobuf encoding of the watch event without its `prev_kv`. It is computed once, and shared by all watchers.
 fn encoded(event: &store::Event) -> &Bytes {
     let encode = || {
         let message = message(event, false);

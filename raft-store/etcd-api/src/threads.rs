@@ -39,7 +39,8 @@ pub(crate) fn start(service: &Arc<Service>) -> io::Result<Vec<Thread>> {
     }
 }
 
-/// Returns the number of threads that are dedicated to clients.
+/// Returns the number of threads that are dedicated to serving clients on a machine with `cores` cores. `offer` says whether the whole API
+/// is served, or only the metrics and health endpoints.
 fn own_threads(offer: Endpoints, cores: usize) -> usize {
     match offer {
         Endpoints::Everything if cores <= CORES_SHARED => 0,

@@ -31,7 +31,7 @@ use crate::methods;
 use crate::send::send_all;
 use crate::serve::{Endpoints, Service};
 
-/// The KV calls that the fast path handles.
+/// The unary KV calls that are handled directly from HTTP/2 frames, without the general gRPC layers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Range,
@@ -48,8 +48,9 @@ pub(crate) struct Method {
 }
 
 impl Method {
-    /// Returns the method of a request if the fast path can handle it: an uncompressed gRPC call of `Range`, `Put`, `DeleteRange` or `Txn`,
-    /// on a listener that offers all endpoints.
+    /// Returns the gRPC method of a request if the fast path for unary calls can handle it, and otherwise `None`. The request must be an
+    /// uncompressed gRPC call of `Range`, `Put`, `DeleteRange` or `Txn`. It must also have arrived on a listener that serves the whole etcd
+    /// API, which `offer` tells.
     pub fn of<B>(request: &Request<B>, offer: Endpoints) -> Option<Self> {
         let path = request.uri().path();
         let kind = match path.strip_prefix("/etcdserverpb.KV/")? {
@@ -78,7 +79,7 @@ enum Body {
     Long(Pieces),
 }
 
-/// A response, and the resources that it holds until it is sent.
+/// A response body, with the semaphore permits that it holds until it has been sent.
 struct Reply {
     body: Body,
     _permit: ResponsePermit,

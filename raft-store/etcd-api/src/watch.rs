@@ -137,7 +137,8 @@ impl WatchStream {
         self.send(response).await
     }
 
-    /// Starts a watcher, or responds with the reason why it cannot be created.
+    /// Starts a watcher, or sends the client the reason why it cannot be created. Returns `None` if the stream's responses can no longer be
+    /// sent.
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Option<()> {
         self.watchers
             .retain(|_, watcher| !watcher.task.is_finished());
@@ -250,8 +251,9 @@ impl WatchStream {
         sent
     }
 
-    /// Pauses all watchers, and returns the revision up to which all of them have delivered everything. It is no older than any revision
-    /// that one of them has sent. Returns `None` while a watcher has not caught up.
+    /// Pauses all watchers of this stream, and returns the revision up to which all of them have delivered every event. The returned
+    /// revision is at least as high as every revision that any of these watchers has already sent to the client. Returns `None` while a
+    /// watcher has not caught up.
     async fn reached(&self) -> Option<i64> {
         let mut all = HashMap::new();
         for (id, watcher) in &self.watchers {

@@ -34,7 +34,8 @@ pub(crate) struct Progress {
     pub told: i64,
 }
 
-/// A command from a stream to one of its watchers, used to report progress for all watchers in order.
+/// A command from a watch stream to one of its watchers. With these commands the stream pauses all its watchers while it sends one progress
+/// notification for them, so that the notification is in order with their events.
 pub(crate) enum Query {
     /// Pauses delivery, and requests the watcher's progress, which is `None` while the watcher has not caught up.
     Hold(oneshot::Sender<Option<Progress>>),

@@ -144,7 +144,8 @@ impl Snapshot {
         }))
     }
 
-    /// Finds the last version of each key that exists. Memory grows with the keys, not with the values.
+    /// Finds the latest version of each key in the snapshot, skipping deleted keys. Its memory use grows with the size of the keys, and not
+    /// with the size of the values.
     pub fn latest(self) -> Result<Latest, Error> {
         let (mut revision, mut last) = (self.compacted()?, HashMap::new());
         for (index, change) in self.changes()?.enumerate() {

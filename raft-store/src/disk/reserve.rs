@@ -73,7 +73,8 @@ impl Reserve {
         Some(Self::new(data_dir, &DataDir::log_in(data_dir)?))
     }
 
-    /// Refills the reserved disk space, adding at most the bytes and inodes in `spare`.
+    /// Refills the disk reserve, the files with which the store holds back space for when the disk is full. It adds at most the bytes and
+    /// inodes in `spare`.
     pub fn fill(&self, spare: Amount) {
         if threads::simulated() {
             return;
@@ -94,7 +95,8 @@ impl Reserve {
         }
     }
 
-    /// Releases enough of the reserve for the disk to have `needed` free, but never shrinks the reserve below `kept`.
+    /// Frees part of the store's reserved disk space, so that the disk has at least `needed` free. It never shrinks the reserved space
+    /// below `kept`.
     pub fn release_if_needed(&self, needed: Amount, kept: Amount) {
         if let Ok(free) = Amount::free(&self.data_dir) {
             self.shrink(needed.minus(free), kept);

@@ -9,7 +9,7 @@ use super::{Engine, failed};
 use crate::limits;
 use crate::mvcc::engine::{EngineError, Family};
 
-/// The families that hold values.
+/// The RocksDB column families that hold the values of the store's keys.
 const FAMILIES: [Family; 2] = [Family::Current, Family::Rev];
 
 pub(super) fn configure(family: Family, options: &mut Options) {

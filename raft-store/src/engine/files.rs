@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_errors_caused_by_the_data_count_as_damage() {
+    fn only_io_errors_that_indicate_corrupt_or_missing_files_count_as_database_damage() {
         for (code, expected) in [
             (libc::EIO, true),
             (libc::EBADMSG, true),

@@ -9,7 +9,7 @@ use crate::disk::{FOR_STATE, WriteError};
 use crate::mvcc::engine::{Family, Read, WriteSet};
 
 #[test]
-fn released_reserve_is_enough_to_resume_after_a_failed_flush() {
+fn flush_that_failed_on_a_full_disk_succeeds_once_the_space_reserved_for_it_is_freed() {
     let disk = SmallDisk::mount(FOR_STATE.bytes).unwrap();
     let path = disk.path().join("state");
     let engine = Engine::open(&path, 1 << 20).unwrap();

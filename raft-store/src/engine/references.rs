@@ -12,8 +12,8 @@ use crate::{fault, limits, threads};
 /// simulation are small.
 const SIMULATED_BYTES: u64 = 200;
 
-/// Returns a reference that is stored instead of `row`, which is a row of `writes`. Returns `None` unless the row is large enough to go
-/// into a RocksDB blob file.
+/// Returns a reference to store in place of `row`, a row of `writes`. The reference points to the copy of the same value in the column
+/// family `rev`, so that the value is stored only once. Returns `None` unless the row is large enough to go into a RocksDB blob file.
 pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
     let large = if threads::simulated() {
         SIMULATED_BYTES
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn reference_to_a_missing_or_different_value_is_damage() {
+    fn row_that_refers_to_a_missing_or_different_value_is_reported_as_damage() {
         for other in [None, Some(Bytes::new()), Some(vec![2; 2 * LARGE].into())] {
             let dir = tempfile::tempdir().unwrap();
             let engine = Engine::open(dir.path(), 1 << 20).unwrap();

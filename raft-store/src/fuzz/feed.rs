@@ -22,7 +22,8 @@ const NUMBERS: [&str; 6] = [
     "0.5",
 ];
 
-/// Runs the short fuzz test, which checks that every sample is accepted and that mutated samples do no harm.
+/// Runs the short fuzz test. It checks that each target accepts all of its valid sample inputs, and that randomly mutated samples cause no
+/// panic.
 pub fn check(targets: &[&Target]) {
     for target in targets {
         let samples = (target.samples)();

@@ -87,7 +87,8 @@ fn segments() -> Vec<Vec<u8>> {
     vec![sealed, to_seal]
 }
 
-/// Fuzzes snapshot verification. The lowest bit of the first byte of `data` requests correct checksums, and the rest is the file.
+/// Runs snapshot verification on one fuzz input, and returns whether the snapshot was accepted. The first byte of `data` holds flags, and
+/// the rest is the snapshot file. If the lowest flag bit is set, the file's checksums are corrected first.
 fn verify(data: &[u8]) -> bool {
     let Some((flags, content)) = data.split_first() else {
         return false;

@@ -78,7 +78,8 @@ fn open_direct(directory: &Directory, number: u64) -> Option<File> {
     options.open(directory.path_of(number)).ok()
 }
 
-/// An aligned buffer for whole blocks. It holds the current content of the last block, followed by the bytes to write.
+/// An aligned memory buffer for writing whole disk blocks to the log file. It holds the data that is already in the file's last block,
+/// followed by the new bytes to write.
 #[derive(Default)]
 pub struct Blocks {
     memory: Vec<u8>,
@@ -89,7 +90,8 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Loads the last block of a file whose records end at `end`.
+    /// Loads into the buffer the partly filled last block of a log file, so that new records can be appended to it. `end` is the offset at
+    /// which the file's records end.
     fn begin(&mut self, file: &File, end: u64) -> io::Result<()> {
         self.len = 0;
         let held = (end % BLOCK as u64) as usize;
@@ -100,7 +102,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Appends `bytes` to the content of the last block, pads it with zeros, and returns the blocks to write.
+    /// Appends `bytes` to the buffer, after the content of its last partial block, and pads the buffer with zeros to a whole number of
+    /// blocks. Returns those blocks, which are to be written to the log file.
     fn with(&mut self, bytes: &[u8]) -> &[u8] {
         let (from, to) = (self.len, self.len + bytes.len());
         self.reserve(to);

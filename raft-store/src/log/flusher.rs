@@ -92,7 +92,7 @@ impl Waiter {
     }
 }
 
-/// The state that the log's users share with the flusher.
+/// The state of the Raft log that is shared between the callers that use the log and the flusher, which writes its records to disk.
 pub struct Shared {
     pub state: Mutex<State>,
     queue: Mutex<Queue>,
@@ -101,7 +101,7 @@ pub struct Shared {
     simulated_wake: tokio::sync::Notify,
     /// The flusher's state. It is locked before the queue, so that batches are written in the order in which they were queued.
     pub(super) writer: Mutex<Option<Flusher>>,
-    /// The newest commit index that this process has synced.
+    /// The highest Raft commit index that this process has written to the log and synced to disk.
     pub(super) durable_commit: AtomicU64,
     /// Whether records are compressed, which the data directory's format must allow.
     pub(super) compresses: AtomicBool,
@@ -291,10 +291,10 @@ pub struct Flusher {
     pub batch: Queue,
     /// Working memory for compression.
     pub buffer: Vec<u8>,
-    /// The bytes that have been passed to compression since the log's size was last checked.
+    /// The number of uncompressed bytes of log records that have been passed to the compressor since the log's size was last checked.
     pub unchecked_bytes: u64,
-    /// The newest commit position that has been written to the log. A position that is only queued does not count, because a torn write may
-    /// damage it together with the entries that it commits.
+    /// The id of the newest entry that the log on disk records as committed. A commit record that is still queued for writing does not
+    /// count, because a torn write may damage it together with the entries that it marks as committed.
     pub committed: Option<LogId>,
     /// The recent duration of a sync, as a mean in which later syncs weigh more.
     pub sync_time: Duration,
@@ -496,7 +496,8 @@ impl Flusher {
         self.open_next(shared, len + closing_len)
     }
 
-    /// Creates the next segment. It begins with a copy of the records that would be lost when the earlier segments are purged.
+    /// Creates the log's next segment file. The segment begins with a copy of the current vote and of the purged and committed log ids,
+    /// which would otherwise be lost when the earlier segments are purged.
     fn open_next(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut preamble = Vec::new();
         let mut lens = vec![

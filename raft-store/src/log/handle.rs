@@ -77,7 +77,8 @@ impl LogHandle {
         durable.await.is_ok()
     }
 
-    /// Makes the log compress its records from now on. The data directory must durably have a format that allows it.
+    /// Makes the log compress its records from now on. Before the call, a format version that allows compression must have been durably
+    /// recorded in the data directory.
     pub fn compress(&self) {
         self.shared.compresses.store(true, Ordering::SeqCst);
     }

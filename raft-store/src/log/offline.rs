@@ -33,7 +33,8 @@ const ENTRIES_AT_ONCE: u64 = 64;
 const MISSING: &str = "its segments are missing";
 
 impl LogStorage {
-    /// Creates the log of a member whose state already holds everything up to `applied`. That position is the log's only content.
+    /// Creates the Raft log of a member whose state already contains all entries up to `applied`. The new log has no entries: it only
+    /// records that it was purged up to `applied`, and a vote in that entry's term.
     pub fn found(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
         let records = vec![
             Record::Purged(applied),
@@ -43,7 +44,7 @@ impl LogStorage {
         Self::create(path, member, records)
     }
 
-    /// Creates a log that has no entries and holds only `vote`, so that the member follows no leader from before that vote.
+    /// Creates a Raft log that has no entries and holds only `vote`, so that the member rejects any leader that is older than this vote.
     pub fn begin_with_vote(path: &Path, member: u64, vote: Vote) -> Result<(), OpenError> {
         Self::create(path, member, vec![Record::Vote(vote)])
     }
@@ -93,12 +94,14 @@ impl Offline {
         self.log.shared.state.lock().committed
     }
 
-    /// Returns whether the directory exists, and has neither a segment nor a head marker that names one.
+    /// Returns whether the log directory exists but has never been written to. It then has no segment, and no head marker (the file that
+    /// records the newest segment) that names one.
     pub fn is_unused(&self) -> bool {
         is_unused(self.log.directory.path())
     }
 
-    /// Returns the damage if the log is damaged, or if it does not continue a state whose last applied entry is `applied`.
+    /// Checks the Raft log, and returns a description of its damage if it has any. `applied` is the last entry that was applied to the
+    /// state database. The log also counts as damaged if it lacks the entries that directly follow `applied`.
     pub fn damage(&self, applied: Option<LogId>) -> Option<Damage> {
         let (state, directory) = (self.log.shared.state.lock(), &self.log.directory);
         let is_empty = state.vote.is_none() && state.last.is_none();

@@ -1,8 +1,9 @@
-//! One record of the log: header, checksum and payload, padded to eight bytes.
+//! The format of one record of the Raft log: header, checksum and payload, padded to a multiple of eight bytes.
 //!
-//! The checksum is seeded with the segment's number, so that old data in a reused file never passes as a record. `synced` says how much of
-//! the segment was durable when the record was written. If a valid record shows that a damaged offset was durable, the damage is
-//! corruption; otherwise it is a torn tail.
+//! The checksum is seeded with the number of the segment file, so that old data in a reused file is never mistaken for a record. The header
+//! field `synced` holds the number of bytes of the segment that were durable when the record was written. Recovery uses it to classify
+//! damage. If a valid record shows that the damaged offset was already durable, the damage is corruption. Otherwise it is an incomplete
+//! write at the end of the log.
 
 use bytes::Bytes;
 
@@ -142,7 +143,8 @@ fn padded(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(ALIGN)
 }
 
-/// Completes the header of the record at the start of `record`; returns the record's padded length.
+/// Fills in the field `synced` and the checksum in the header of the log record at the start of `record`. The checksum is seeded with the
+/// segment number `segment`. Returns the record's length including its padding.
 pub fn finish_header(record: &mut [u8], segment: u64, synced: u64) -> usize {
     let payload = payload_len(record);
     record[16..24].copy_from_slice(&synced.to_le_bytes());

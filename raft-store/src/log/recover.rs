@@ -30,8 +30,8 @@ pub struct Tail {
     leftovers: u64,
 }
 
-/// Reads the log of `member` into `state`, without writing to disk. If an error occurs, `state` holds the records that were read before the
-/// error.
+/// Reads the log of `member` into `state`, without writing to disk. Returns the newest segment if it has no closing record. If an error
+/// occurs, `state` holds the records that were read before the error.
 pub fn scan(
     directory: &Directory,
     member: u64,
@@ -117,7 +117,7 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
     Ok(found)
 }
 
-/// Closes a segment at `offset`, so that the bytes after it can never be read as its continuation.
+/// Writes a closing record into the log segment at `offset`, so that the bytes after it can never be read as further records.
 fn close(segment: &Segment, offset: u64) -> std::io::Result<()> {
     use std::os::unix::fs::FileExt;
     let mut record = Vec::new();

@@ -279,7 +279,7 @@ async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
 }
 
 #[tokio::test]
-async fn vote_that_is_queued_in_advance_is_written_once_and_never_replaces_a_higher_vote() {
+async fn raft_vote_queued_before_it_is_saved_is_written_once_and_never_replaces_a_higher_vote() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();

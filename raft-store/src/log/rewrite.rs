@@ -1,4 +1,4 @@
-//! Copies a stopped member's log without compression, for version 0.4 (ADR 0151).
+//! Copies a stopped member's Raft log and leaves the copy uncompressed, so that Xebec 0.4 can read it (ADR 0151).
 
 use std::fs::File;
 use std::io;

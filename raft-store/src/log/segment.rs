@@ -74,12 +74,12 @@ impl Directory {
         self.segment_bytes
     }
 
-    /// Returns the path at which the next spare segment is prepared.
+    /// Returns the path at which the next log segment file is preallocated, before the log needs it.
     pub fn path_in_making(&self) -> PathBuf {
         self.path.join(IN_MAKING)
     }
 
-    /// Marks the prepared spare segment as ready for use.
+    /// Renames the log segment file that was prepared in the background, which marks it as ready to become the next segment.
     pub fn adopt_spare(&self) -> io::Result<()> {
         fs::rename(self.path_in_making(), self.path.join(NEXT_SPARE))
     }

@@ -31,7 +31,7 @@ impl SpareMaker {
         }
     }
 
-    /// Records that the log has written `bytes` with one sync.
+    /// Records that `bytes` were written to the log and synced together. It updates the moving average of the size of such writes.
     pub fn note_write(&mut self, bytes: u64) {
         self.write_bytes = (7 * self.write_bytes + bytes) / 8;
     }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spare_log_segment_reads_as_zeros_whether_or_not_it_was_prefilled() {
+    fn preallocated_log_segment_reads_as_zeros_whether_or_not_zeros_were_written_to_it() {
         const BYTES: u64 = 1 << 20;
         for write_bytes in [300, 8 * limits::LOG_LARGE_WRITE_BYTES] {
             let dir = tempfile::tempdir().unwrap();

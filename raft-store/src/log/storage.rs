@@ -104,7 +104,7 @@ impl LogStorage {
 }
 
 impl Flusher {
-    /// Recovers the log in `directory`, and returns what it holds and a flusher that continues it.
+    /// Recovers the Raft log in `directory`. Returns the log's recovered state, and a flusher that appends further records to the log.
     pub(super) fn open(directory: &Directory, member: u64) -> Result<(State, Self), OpenError> {
         let found = recover(directory, member)?;
         if let Some(newest) = found.segments.last() {

@@ -12,14 +12,16 @@ use crate::Error;
 use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::command::Command;
 
-/// The key in `meta` that stores the auth version and whether auth is enabled. The auth rows are stored under the prefix `ROWS`.
+/// The key, in the column family `meta`, that stores whether authentication is enabled and the version number of the users and roles. The
+/// users and roles themselves are stored under the prefix `ROWS`.
 const HEAD: &[u8] = b"auth";
 const ROWS: &[u8] = b"auth/";
 const ROWS_END: &[u8] = b"auth0";
-/// The special auth version of a request whose caller is trusted and needs no authorization.
+/// A special value for the auth version of a request, which normally names the version of the users and roles under which the request was
+/// authorized. This value marks a trusted caller that needs no authorization.
 pub const TRUSTED: u64 = u64::MAX;
-/// The format version of data directories and snapshots that have auth rows. Releases that would serve the data without authorization
-/// cannot open this format.
+/// The format version of data directories and snapshots that contain etcd users and roles. Older releases, which would serve the data
+/// without authorization, cannot open this format.
 pub const AUTH_FORMAT: u32 = 2;
 
 /// One version of the auth rows, which hold the users and roles.
@@ -33,7 +35,8 @@ pub struct AuthRows {
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
-/// A change of the auth rows from one version to the next.
+/// One change to the stored users and roles of etcd authentication (the auth rows). It advances their version from `from_version` to the
+/// next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthChange {
     pub from_version: u64,

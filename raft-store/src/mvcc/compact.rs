@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 const CLEANED: &[u8] = b"cleaned";
 
-/// The progress of the cleanup after compactions.
+/// The progress of the cleanup that deletes the old versions of keys from disk after a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleaned {
     /// The compaction revision up to which the cleanup of old versions is complete.

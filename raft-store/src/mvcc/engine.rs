@@ -20,7 +20,8 @@ pub enum Family {
     /// Maps a key and a revision to the version of the key at that revision, with the newest revision sorted first. It holds every
     /// deletion, but only some of the other versions.
     Kv,
-    /// Maps a revision and sub-revision to the change that was made there.
+    /// The column family that holds the history of the keys. It maps each revision and sub-revision to the change of a key that was made at
+    /// that revision.
     Rev,
     /// Holds the leases and the keys that are attached to them.
     Leases,
@@ -151,7 +152,7 @@ impl WriteSet {
     }
 }
 
-/// A view with changes on top that are not in the engine yet.
+/// A read view of the store that shows uncommitted `writes` on top of the state in `base`.
 pub struct Overlay<'a> {
     pub base: &'a dyn Read,
     pub writes: &'a mut WriteSet,
@@ -183,7 +184,8 @@ impl Read for Overlay<'_> {
 }
 
 impl Overlay<'_> {
-    /// Scans the merged changes and base view from `start` on. Returns the key to continue at if the visitor asked to seek.
+    /// Scans the rows from `start` on, with the overlay's pending writes merged into the rows of the underlying view. If `visit` asks to
+    /// seek to another key, the scan stops and returns that key. Otherwise it returns `None`.
     fn scan_until_seek(
         &self,
         family: Family,

@@ -14,7 +14,8 @@ use crate::codec::DecodeError;
 /// version therefore steps over fewer changes of the key than this.
 pub const VERSIONS_PER_MARK: i64 = if cfg!(test) { 3 } else { 16 };
 
-/// The maximum number of keys that are read ahead from the column family `kv` while a historical read scans the column family `current`.
+/// The maximum number of keys that a read at a past revision prefetches from the column family `kv`, which indexes deletions and some older
+/// versions, while it scans the newest versions in the column family `current`.
 const MARKS_AHEAD: usize = if cfg!(test) { 2 } else { 1_000 };
 
 /// The number of rows of one key that a scan skips one by one before it uses a seek.
@@ -31,8 +32,8 @@ pub fn is_marked(version: i64) -> bool {
 pub enum Past<'a> {
     /// The key has not changed since the requested revision. The bytes are its row in the column family `current`.
     Still(&'a [u8]),
-    /// The key has changed since the requested revision. Its state at that revision is the one that was replaced by the change at this
-    /// revision, or by an earlier change since the key was created.
+    /// The key has changed since the requested revision. The field is the revision of a later change of the key. The requested state is the
+    /// one that this change replaced, or one that an earlier change replaced after the key was created.
     Before(Revision),
 }
 
@@ -141,7 +142,8 @@ fn held(view: &dyn Read, at: Revision) -> Result<Change, EngineError> {
         .ok_or_else(|| EngineError::Io(format!("revision {at} is missing from history")))
 }
 
-/// A row of the column family `kv`, which marks a version or the deletion of a key at a revision.
+/// A row of the column family `kv`. It records that a key was written or deleted at a revision, so that a read of an older revision can
+/// start there instead of walking back through all later changes of the key.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     at: Revision,

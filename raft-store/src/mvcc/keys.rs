@@ -55,7 +55,7 @@ pub fn after_versions(escaped: &[u8]) -> Vec<u8> {
     [escaped, &[0, 2]].concat()
 }
 
-/// Splits a `kv` key into the still escaped key and the revision.
+/// Splits a row key of the column family `kv` into its two parts: the user's key, which is returned in its escaped form, and the revision.
 pub fn split_version_key(raw: &[u8]) -> Option<(&[u8], i64)> {
     let split = raw.len().checked_sub(10)?;
     let (escaped, tail) = raw.split_at(split);
@@ -97,7 +97,7 @@ pub fn parse_revision_key(raw: &[u8]) -> Option<Revision> {
     Some(Revision { main, sub })
 }
 
-/// Returns the key of a lease's own row in `leases`.
+/// Returns the key of the row that describes the lease `id` itself, in the column family `leases`.
 pub fn lease_key(id: i64) -> [u8; 9] {
     tagged(b'L', id)
 }

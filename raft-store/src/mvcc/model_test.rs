@@ -269,7 +269,7 @@ impl Member {
         self.engine.commit(&mut self.writes);
     }
 
-    /// Cleans up the history below the compaction floor, in tiny steps.
+    /// Removes the versions of keys that the last compaction has made obsolete from the storage engine. It does so in very small steps.
     fn clean(&mut self) {
         let mut at = Cleaned::load(&self.engine).unwrap();
         while !at.has_reached(self.mvcc.horizon.compacted) {

@@ -303,7 +303,8 @@ impl Collector {
         }
     }
 
-    /// Counts one key, and returns whether its content is needed.
+    /// Counts one more key of the range. Returns whether the key's key-value pair must be read too, which is the case until enough pairs
+    /// have been collected.
     fn count(&mut self) -> bool {
         self.count += 1;
         self.kvs.len() < self.keep
@@ -322,7 +323,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Keeps a copy of a row.
+    /// Adds the key and value of a `current` row to the result, as copies. If the collector only counts, it charges the row to the read
+    /// budget without copying it.
     fn copy_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), EngineError> {
         let (mut head, at) =
             Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;

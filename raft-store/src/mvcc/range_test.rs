@@ -279,7 +279,7 @@ fn failed_transaction_writes_nothing() {
 }
 
 #[test]
-fn transaction_writes_take_effect_even_if_the_response_is_too_large_or_unwanted() {
+fn transaction_writes_take_effect_even_if_the_response_is_too_large_or_not_requested() {
     let value = limits::MAX_TXN_RESPONSE_BYTES / 64;
     let read = RequestOp::Range(RangeRequest {
         range: KeyRange::single("large"),

@@ -1,15 +1,16 @@
 //! Limits the size of one transaction's responses, because a transaction can read the same keys any number of times.
 //!
-//! Each member counts for itself, and only for callers that wait for the response, so the state never depends on the budget.
+//! Each member applies the budget on its own, and only to transactions whose caller waits for the response on that member. The replicated
+//! state therefore never depends on the budget.
 
 use crate::{KeyValue, limits};
 
 /// The remaining number of bytes that may be scanned, and that may be kept for the response. The default is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBudget {
-    /// The budget for the bytes that are kept in the response.
+    /// The number of bytes that the transaction may still add to its response.
     keeps: usize,
-    /// The budget for the bytes that are scanned, whether or not they are kept.
+    /// The number of bytes that the transaction may still scan, whether or not the scanned data becomes part of its response.
     meets: usize,
     exceeded: bool,
 }
@@ -28,7 +29,8 @@ impl Default for ReadBudget {
 }
 
 impl ReadBudget {
-    /// Returns the budget for one chunk of a long range.
+    /// Returns the read budget for one chunk of a range response that is sent in several chunks. The chunk may hold `bytes` bytes, and any
+    /// number of bytes may be scanned for it.
     pub fn of_piece(bytes: usize) -> Self {
         Self {
             keeps: bytes,
@@ -44,7 +46,8 @@ impl ReadBudget {
         }
     }
 
-    /// Returns the budget for a transaction that also writes. All other writes wait while it reads.
+    /// Returns the read budget for a transaction that also writes. Unlike the budget of a read-only transaction, it also limits the bytes
+    /// that are scanned, because all other writes wait while this transaction reads.
     pub fn of_write() -> Self {
         Self {
             keeps: limits::MAX_TXN_RESPONSE_BYTES,
@@ -58,7 +61,7 @@ impl ReadBudget {
         take(&mut self.meets, bytes, &mut self.exceeded);
     }
 
-    /// Charges to the budget a key and value of `bytes` that become part of the response.
+    /// Charges the read budget for one key-value pair that is included in the response. `bytes` is the size of the pair.
     pub fn keep(&mut self, bytes: usize) {
         take(&mut self.keeps, OVERHEAD + bytes, &mut self.exceeded);
     }

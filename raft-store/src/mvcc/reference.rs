@@ -42,7 +42,8 @@ pub struct Reference<'a> {
 }
 
 impl<'a> Reference<'a> {
-    /// Decodes a stored `current` row as a reference, or returns `None` if it is not one.
+    /// Decodes a stored row of the column family `current` that only refers to a value stored elsewhere. Returns `None` if the row is not
+    /// such a reference.
     pub fn decode(stored: &'a [u8]) -> Option<Self> {
         let (target, rest) = stored.strip_prefix(&[FORMAT])?.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;

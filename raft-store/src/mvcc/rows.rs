@@ -30,13 +30,14 @@ enum Row {
 #[derive(Debug)]
 struct Slot {
     row: Row,
-    /// Whether it is known that no row exists between this slot and the next, or after this slot if it is the last.
+    /// Whether the store is known to have no row between this cached key and the next cached key, or after this key if it is the last in
+    /// the cache.
     joined: bool,
-    /// Whether the slot has been used since it was inserted or since the eviction hand last passed it.
+    /// Whether this cache slot has been used since it was inserted, or since the CLOCK eviction algorithm last examined it.
     used: bool,
 }
 
-/// The row cache, which reflects the state after the last batch that was passed to it.
+/// The cache of database rows. Its content matches the database as of the last write batch that was applied to the cache.
 #[derive(Debug)]
 pub struct Rows {
     slots: BTreeMap<Bytes, Slot>,
@@ -137,7 +138,8 @@ impl Rows {
         }
     }
 
-    /// Caches the result of a lookup of `key`, which must reflect the last batch that was passed to the cache.
+    /// Caches `row` as the result of looking up `key` in the storage engine, where `None` means that the key has no row. The lookup must
+    /// have seen the last write batch that was applied to this cache.
     pub fn learn(&mut self, key: &Bytes, row: Option<Bytes>) {
         self.put(key, row.map_or(Row::Absent, Row::of));
     }
@@ -204,8 +206,8 @@ impl Rows {
         }
     }
 
-    /// Marks `end` as the end of a range in the row cache, so that a cached range below `end` does not extend beyond it. Does nothing if
-    /// `end` already has a slot or is inside a range that is already cached.
+    /// Inserts a placeholder entry for the key `end` into the row cache, so that a cached range that ends at `end` is not taken to extend
+    /// beyond it. Does nothing if the cache already has an entry for `end`, or if `end` is inside a range that is already cached.
     fn mark_end(&mut self, end: &[u8]) {
         let below = (Unbounded, Included(end));
         match self.slots.range::<[u8], _>(below).next_back() {
@@ -214,7 +216,8 @@ impl Rows {
         }
     }
 
-    /// Evicts the slots that were not used since the eviction hand last passed them, until the cache is within its size limit.
+    /// Evicts cache entries by the clock algorithm until the cache is within its size limit. The scan resumes where it last stopped, and
+    /// skips up to three entries that were used since it last passed them.
     fn evict(&mut self) {
         // No more, so that there is no long pause when all was used.
         let mut spared = 3;
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_cached_if_it_fits_or_is_requested_again() {
+    fn row_cache_takes_a_range_at_once_if_it_has_room_and_otherwise_on_the_second_request() {
         let mut rows = Rows::default();
         assert!(rows.wants(b"a", Some(b"b"), limits::KNOWN_ROWS_BYTES));
         rows.learn(&Bytes::from_static(b"k"), None);

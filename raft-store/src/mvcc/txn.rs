@@ -1,6 +1,6 @@
-//! Writes: put, delete and transactions on the state, as one revision.
+//! Applies puts, deletes and transactions to the store's key-value state. All changes of one such write get the same revision.
 //!
-//! A write is checked completely before it changes anything, so nothing ever fails half way.
+//! A write is checked completely before it changes anything, so no write ever fails half way.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/txn`.
 
@@ -24,7 +24,7 @@ pub use reads::{is_read_only, is_serializable, measure, read_only};
 /// One write in progress. All its changes share one revision.
 pub struct Write<'a, 'e> {
     pub view: &'a mut Overlay<'e>,
-    /// The revision bounds before the write.
+    /// The store's newest revision and its compaction revision before this write.
     pub before: RevisionBounds,
     pub events: &'a mut Vec<Arc<Event>>,
     changes: u32,

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_that_writes_a_key_twice_on_one_path_is_rejected() {
+    fn transaction_is_rejected_if_operations_that_can_run_together_write_the_same_key() {
         let duplicate = Err(Error::DuplicateKey);
         check(vec![put_op("a"), put_op("b")], Ok(()));
         check(vec![put_op("a"), put_op("a")], duplicate.clone());

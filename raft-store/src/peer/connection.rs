@@ -28,7 +28,8 @@ type Outcome = Result<Bytes, PeerError>;
 pub struct Connection {
     out: mpsc::Sender<Frame>,
     next: AtomicU64,
-    /// The term in which this member, as leader, verified the process at the other end.
+    /// The Raft term in which this member, as leader, verified that the member at the other end of this connection has no diverging
+    /// history. The leader must do so in each term before it replicates anything over the connection.
     pub verified_term: AtomicU64,
     calls: Arc<Calls>,
 }

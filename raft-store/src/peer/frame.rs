@@ -28,7 +28,7 @@ pub enum Kind {
     HashKv = 16,
     /// The response to the call of the same number.
     Reply = 128,
-    /// The response to the call with the same number, if that call failed.
+    /// A response that reports that a call failed. The frame has the same call number as that call's request.
     Failure = 129,
 }
 

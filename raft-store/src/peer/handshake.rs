@@ -13,7 +13,8 @@ pub const PROTOCOL: u32 = 1;
 pub struct LocalMember {
     pub cluster: u64,
     pub member: u64,
-    /// The incarnation of this member's data directory.
+    /// A number that was chosen when this member's data directory was created. A directory that was wiped and created again has a different
+    /// one.
     pub incarnation: u64,
 }
 
@@ -29,7 +30,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Creates the hello for a member whose id is known.
+    /// Creates the handshake's opening message for a connection from the local member `me` to the member with the known id `to`.
     pub fn to_member(me: LocalMember, to: u64, to_incarnation: u64) -> Self {
         Self {
             protocol: PROTOCOL,
@@ -79,7 +80,8 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Returns whether the rejection is permanent, so that the caller can never be a member again.
+    /// Returns whether the rejection of a peer connection is permanent. That is the case if the connecting member was removed from the
+    /// cluster or has lost its data, so that it can never be a member again.
     pub fn is_final(&self) -> bool {
         matches!(self, Rejection::Removed | Rejection::CallerWiped)
     }
@@ -88,13 +90,14 @@ impl Rejection {
 /// The cluster's current and removed members, as the local member knows them.
 #[derive(Clone, Debug, Default)]
 pub struct KnownMembers {
-    /// The incarnation of each member's data directory, keyed by member id; 0 while it is unknown.
+    /// The incarnation of each member's data directory, keyed by member id, or 0 while it is unknown. An incarnation is a number that tells
+    /// a data directory apart from any other that the same member has had.
     pub incarnations: BTreeMap<u64, u64>,
     /// The ids of removed members, which can never be members again.
     pub removed: BTreeSet<u64>,
 }
 
-/// Accepts or rejects a caller based on its hello.
+/// Decides whether this member accepts an incoming peer connection, based on `hello`, the first message that the caller sends on it.
 pub fn check(me: LocalMember, roster: &KnownMembers, hello: &Hello) -> Result<(), Rejection> {
     if hello.protocol != PROTOCOL {
         return Err(Rejection::Protocol {

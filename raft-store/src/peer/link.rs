@@ -79,7 +79,7 @@ pub struct Peers {
     metrics: Metrics,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     roster: Mutex<KnownMembers>,
-    /// Why each caller was last rejected.
+    /// For each member whose calls this member has rejected, the reason for the last rejection, keyed by member id.
     rejected: Mutex<BTreeMap<u64, Rejection>>,
     /// Whether the local member is a learner: a member without a vote.
     learns: AtomicBool,
@@ -188,7 +188,7 @@ impl Peers {
         link.clone()
     }
 
-    /// Returns the metrics for the caller that sent `hello`.
+    /// Returns the per-peer metrics for the member that opened a connection with the handshake message `hello`.
     pub fn metrics_of(&self, hello: &Hello) -> PeerMetrics {
         if hello.is_stranger() {
             PeerMetrics::default()
@@ -207,7 +207,8 @@ impl Peers {
     }
 }
 
-/// Calls whichever member listens at `url`, as a non-member.
+/// Sends one call of the given `kind`, with an empty body, to whichever member listens at `url`, and returns the response. The caller does
+/// not identify itself as a member of the cluster.
 pub async fn introduce(
     network: &dyn PeerNetwork,
     url: &str,
@@ -277,7 +278,8 @@ impl Link {
         self.state.lock().incarnation = incarnation;
     }
 
-    /// Sends new calls to the member at `urls`. Calls in progress continue on their old connection until the new address responds.
+    /// Changes the peer URLs of this link's member to `urls`, so that new calls go there. Calls in progress continue on their old
+    /// connection until the new address responds.
     pub fn redirect(&self, urls: &[String]) {
         let mut state = self.state.lock();
         if state.urls != urls {
@@ -304,7 +306,8 @@ impl Link {
             .election_timeout(self.round_trip().unwrap_or_default())
     }
 
-    /// Returns the open connection of `lane`, or opens a new one. Concurrent callers share one attempt.
+    /// Returns the open connection to the member for `lane`, or opens a new one. A link has two lanes: one for control messages such as
+    /// heartbeats, and one for log entries. Concurrent callers share one attempt to connect.
     pub async fn connection(self: &Arc<Self>, lane: Lane) -> Dialed {
         let dialing = {
             let state = &mut *self.state.lock();

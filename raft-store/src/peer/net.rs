@@ -1,4 +1,5 @@
-//! Streams of bytes between members. A simulator plugs in another network here.
+//! The byte streams over which members connect to each other. The transport is a trait, so that the simulator can replace it with a
+//! simulated network.
 
 use std::io;
 

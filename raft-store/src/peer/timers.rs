@@ -31,7 +31,8 @@ impl Timers {
         }
     }
 
-    /// Returns the timeout for a connection or a response. It does not depend on the round-trip time between members.
+    /// Returns the timeout for connecting to another member or waiting for its response. It does not depend on the measured round-trip time
+    /// between members.
     pub fn response_timeout(self) -> Duration {
         self.election_timeout.max(limits::PEER_RESPONSE_TIMEOUT)
     }

@@ -36,12 +36,14 @@ pub struct Appends<S> {
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
-    /// A request that only announces a new commit index, and that is held back because no client is waiting for it. The next request
-    /// replaces it, and the response to that request counts for both.
+    /// An append request that only announces a new commit index, and that has not been sent because no client is waiting for it. The next
+    /// request is sent in its place, and the follower's response to that request is used as the response to both.
     held: Option<Request>,
-    /// The deadline by which the delayed commit notification is sent.
+    /// The deadline for sending the request in `held`, which only tells the follower a new commit index and is delayed in case new entries
+    /// can carry that index.
     held_until: Pin<Box<Sleep>>,
-    /// The read index that the follower was told to wait for.
+    /// The newest read index that the follower was told to wait for before it serves a read. A commit notification that the follower needs
+    /// for this is not delayed.
     asked: watch::Receiver<u64>,
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::types::{TypeConfig, Vote};
 use crate::limits;
 
-/// The operations on the log that a candidacy needs.
+/// The operations on the Raft log that the handling of elections needs: storing a vote on disk, and reporting how long a sync takes.
 pub trait Votes: Send + Sync {
     /// Starts making the vote durable, if it is higher than all earlier votes.
     fn promise(&self, vote: Vote);
@@ -24,7 +24,7 @@ pub trait Votes: Send + Sync {
     fn sync_time(&self) -> Duration;
 }
 
-/// Tracks the candidacy that is in progress, as far as this member knows.
+/// Tracks the Raft election that this member knows to be in progress, so that it supports only one candidate at a time.
 pub struct Candidacy {
     votes: Arc<dyn Votes>,
     begun: Mutex<Option<Instant>>,
@@ -38,8 +38,8 @@ impl Candidacy {
         }
     }
 
-    /// Supports the candidate that is about to send `request`, by starting to write this member's vote to disk. It does not do so while an
-    /// earlier candidacy may still succeed. Returns whether the candidate is supported.
+    /// Starts writing this member's vote to disk in advance, for the candidate that is about to send the vote request `request`. It does
+    /// nothing while an earlier candidacy may still succeed. Returns whether the write was started.
     pub fn support(&self, request: &VoteRequest<TypeConfig>) -> bool {
         {
             let mut begun = self.begun.lock();
@@ -52,7 +52,8 @@ impl Candidacy {
         true
     }
 
-    /// Starts writing `vote` to disk early, before the candidate requests it.
+    /// Starts writing `vote` to disk when this member grants a pre-vote, before the candidate requests the real vote. A slow disk then
+    /// delays the election less.
     pub fn promise(&self, vote: Vote) {
         self.votes.promise(vote);
     }
@@ -70,11 +71,13 @@ impl Candidacy {
     }
 }
 
-/// Converts the vote that `peer` reported into the vote that member `me`, which asked in `term`, must pass to Raft.
+/// Converts the vote that `peer` reported in a response into the vote that this member, `me`, must pass to Raft. `term` is the term of the
+/// request that was answered.
 ///
-/// A peer that restarts has the vote that it wrote in advance, even if the candidate never requested it. openraft treats a later vote for
-/// itself as its own candidacy, so a leader would neither step down nor reach that peer again. Therefore only the term is passed on, as a
-/// vote for the peer, which can no longer be a candidate in that term.
+/// A peer that grants a pre-vote writes its vote for the next term to disk in advance. After a restart it has that vote, even if the
+/// candidate never requested it. openraft treats a later-term vote for itself as its own candidacy, so a leader that received such a vote
+/// would neither step down nor reach that peer again. A vote for `me` in a later term is therefore replaced by a vote for the peer in the
+/// same term. That passes on only the term, and is safe because the peer can no longer be a candidate in that term.
 pub fn reported_vote(vote: Vote, me: u64, term: u64, peer: u64) -> Vote {
     if vote.leader_id.voted_for == me && vote.leader_id.term > term {
         Vote::new(vote.leader_id.term, peer)
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_vote_that_this_member_never_requested_only_advances_its_term() {
+    fn unrequested_vote_for_this_member_in_a_later_term_is_treated_as_a_vote_for_the_peer() {
         let taken = |vote| reported_vote(vote, 1, 3, 2);
         assert_eq!(taken(Vote::new(4, 1)), Vote::new(4, 2));
         assert_eq!(taken(Vote::new_committed(4, 1)), Vote::new(4, 2));

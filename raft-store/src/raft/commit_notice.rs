@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn first_commit_notification_is_not_delayed() {
+    fn first_notification_of_a_commit_to_a_follower_is_not_delayed() {
         check(&Notices::default(), 9, 0, true);
     }
 }

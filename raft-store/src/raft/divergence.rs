@@ -14,8 +14,8 @@ pub enum Finding {
         "the data went back in time: the log ends at entry {last}, but the member had acknowledged entry {acknowledged}"
     )]
     Reverted { last: u64, acknowledged: u64 },
-    /// The follower's log contradicts the leader's at `index`. This finding holds only if a majority confirms the leader afterwards,
-    /// because a deposed leader lacks committed entries too.
+    /// The follower's log contradicts the leader's at `index`. This result can be trusted only if a majority confirms afterwards that the
+    /// leader is still the leader. Otherwise the leader may have been deposed, and may itself be the member that lacks committed entries.
     #[error(
         "the data has diverged: the member holds an entry {index} that is not in the leader's history"
     )]
@@ -25,9 +25,10 @@ pub enum Finding {
 /// The log indexes that a follower had acknowledged before the leader requested a summary of the follower's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acknowledged {
-    /// The index that the follower acknowledged to this leader, in this leader's term.
+    /// The highest log index that the follower has acknowledged to this leader in this leader's term.
     pub matched: u64,
-    /// The durable index that the follower reported in a response to a probe, under any leader.
+    /// The index up to which the follower has reported its log as durable on disk, in a response to a probe. The report may have been made
+    /// under an earlier leader.
     pub durable: Durable,
 }
 
@@ -103,10 +104,13 @@ mod tests {
         }
     }
 
-    /// Checks which follower logs are reported as reverted or diverged. The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of
-    /// its own term, all proposed by process 7.
+    /// Checks which follower logs are reported as reverted (they lack entries that the follower had acknowledged) or as diverged (they
+    /// contradict the leader's log).
+    ///
+    /// In this test the leader is in term 4. Its log has the entries 5 to 10 from term 2, and the entries 11 to 20 from term 4. All of them
+    /// were proposed by the process with the id 7.
     #[test]
-    fn follower_log_counts_as_reverted_or_diverged_only_if_correct_raft_could_not_produce_it() {
+    fn follower_log_is_reported_as_reverted_or_diverged_only_if_raft_cannot_have_produced_it() {
         let entry = |index| {
             (5..=20)
                 .contains(&index)
@@ -160,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_whose_terms_decrease_along_the_log_contradict_each_other() {
+    fn two_log_ids_conflict_if_terms_differ_at_one_index_or_the_later_index_has_a_lower_term() {
         for (term, index, expected) in [
             (2, 9, false),
             (3, 10, false),

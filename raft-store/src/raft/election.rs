@@ -1,7 +1,8 @@
-//! Decides when a member sends heartbeats, starts an election, or stays with its leader (ADR 0097).
+//! Decides when a member sends heartbeats, starts an election, or keeps following its current leader (ADR 0097).
 //!
-//! openraft's timers are fixed when it starts. So its clock is disabled and its lease is long, and these decisions are made here, based on
-//! the measured round trips. They affect only liveness: Raft still decides who may get a vote.
+//! openraft's timeouts cannot be changed after it has started. Its own timer is therefore disabled and its leader lease is set to be long,
+//! and this module makes the decisions instead, based on the measured round-trip times. The decisions affect only liveness: Raft still
+//! decides who may get a vote.
 
 use std::sync::Arc;
 use std::time::Duration;

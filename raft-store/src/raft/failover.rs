@@ -32,7 +32,8 @@ type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 /// at slightly different times.
 const ATTEMPTS_PER_HEARTBEAT: u32 = 10;
 
-/// A leader's vote, and the time when that leader was last heard from.
+/// The last contact with a leader: the openraft `Vote` that identifies the leader and its term, and the time when this member last heard
+/// from that leader.
 type Contact = (Vote, Instant);
 
 pub struct Failover {
@@ -101,7 +102,8 @@ impl Failover {
         }
     }
 
-    /// Returns the time limit of a fast failover. After it the leader's lease has expired, and the election is left to the election timer.
+    /// Returns the time limit of a fast failover, which is an election that starts early because the leader's process has ended. After this
+    /// time the old leader's lease has expired, and Raft's normal election timer starts the election.
     fn limit(&self) -> Duration {
         self.peers.election_timeout() / 2
     }
@@ -201,7 +203,7 @@ impl Failover {
 #[derive(Debug, PartialEq, Eq)]
 enum Tally {
     Won,
-    /// Another voter is the better candidate.
+    /// This member has lost the pre-vote, because another voter is the better candidate for leader.
     Lost,
     Pending,
 }
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn member_becomes_a_candidate_only_if_a_majority_agrees_and_no_better_ranked_member_replies() {
+    fn pre_vote_is_won_with_a_majority_unless_a_replying_voter_would_be_a_better_leader() {
         check(&[&[1, 2, 3]], &[(2, 10, true)], &Tally::Won);
         check(&[&[1, 2, 3]], &[(2, 10, false)], &Tally::Pending);
         check(&[&[1, 2, 3]], &[], &Tally::Pending);

@@ -39,7 +39,7 @@ pub enum Digest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// A majority of the voters has this member's hash.
+    /// A majority of the voters computed the same hash of their data as this member did.
     Confirmed,
     /// A majority of the voters agrees on a different hash than this member's.
     Outvoted,
@@ -114,8 +114,9 @@ impl HashCheck {
         }
     }
 
-    /// Waits until the members' hashes disagree and the set of responding voters differs from `voters`, so that a new comparison may
-    /// resolve the disagreement. No member gets a copy of the data until it is resolved.
+    /// Waits until it is worth repeating a comparison of the members' data hashes that ended in a disagreement. That is when the
+    /// disagreement persists, and the voters or their reachability differ from `voters`, which has each voter's id and whether it
+    /// responded. No member gets a copy of the data until the disagreement is resolved.
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;
@@ -188,8 +189,8 @@ impl HashCheck {
         query.ask(&connection, limits::HASH_TIMEOUT).await.ok()?
     }
 
-    /// Computes this member's digest at `revision`, in response to another member. That member was at `revision` after applying the log
-    /// entry `index`, so this first waits until the entry is applied here too.
+    /// Computes the hash of this member's data at `revision`, in response to another member. That member was at `revision` after applying
+    /// the log entry `index`, so this function first waits until the entry is applied here too.
     pub async fn respond(&self, index: u64, revision: i64) -> Result<Digest, Error> {
         let mut applied = self.applied.clone();
         let reached = timeout(

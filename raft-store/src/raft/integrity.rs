@@ -32,7 +32,7 @@ pub struct Integrity {
     pub peer_urls: Vec<String>,
     pub may_move: bool,
     pub hash_mismatch: AtomicBool,
-    /// The damage in the state with which the member keeps running until it can be repaired.
+    /// The damage that was found in this member's stored state, if any. The member keeps running with this damage until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
     /// The last entry that was committed when a leader found that this member's data had been rolled back. This member supports no
     /// candidate for leader whose log ends before that entry.
@@ -70,8 +70,9 @@ impl Integrity {
             && self.disk.hung().is_none()
     }
 
-    /// Returns whether a member whose log ends at `last` may become the leader: its log must reach the last entry that is known to be
-    /// committed. Raft only compares that log with this member's own, which is not enough after this member's data was rolled back.
+    /// Returns whether a candidate whose log ends at `last` may become the leader. Its log must reach the last entry that is known to be
+    /// committed. Raft itself only compares the candidate's log with this member's log, which is not enough if this member's data was
+    /// rolled back to an older state.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         last >= *self.known_committed.lock()
     }
@@ -100,7 +101,8 @@ impl Integrity {
         of_state.or_else(|| self.log.damage().cloned())
     }
 
-    /// Returns whether the member must stop, because it knows that its data is wrong or that another process is the real member.
+    /// Returns whether this member must stop, because it knows that its data is wrong or that another process is the legitimate holder of
+    /// its member identity.
     pub fn is_ending(&self) -> bool {
         self.is_ending.load(Ordering::Relaxed)
     }
@@ -111,7 +113,7 @@ impl Integrity {
         }
     }
 
-    /// Stops the member, and makes its next start repair it.
+    /// Stops this member, and records `defect` and `cause` so that the member is repaired at its next start.
     pub fn end_for_repair(&self, defect: Defect, cause: &str) {
         self.repairs.require(defect, cause);
         self.end(format!("{cause}; the next start repairs this member"));
@@ -134,7 +136,8 @@ impl Integrity {
         }
     }
 
-    /// Sets [`Self::hash_mismatch`], and records it on disk for the next start.
+    /// Sets [`Self::hash_mismatch`], which says whether the hashes of the members' data differ, to `is_disputed`. Also records the value on
+    /// disk for the next start.
     pub async fn set_disputed(&self, is_disputed: bool) {
         let was_disputed = self.hash_mismatch.swap(is_disputed, Ordering::Relaxed);
         // A dispute is written after each comparison, in case the disk was full before.

@@ -18,8 +18,8 @@ use crate::{Error, Leadership};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Flushes the state and purges the log whenever the log has grown enough. The log is purged only up to the entry that `kept` returns, and
-/// only as far as the flushed state covers it.
+/// Flushes the state machine to disk and purges the Raft log whenever `due` signals that the log has grown enough. The log is purged only
+/// up to the entry whose index `kept` returns, and only of entries that the flushed state already includes.
 pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
     let mut metrics = raft.data_metrics();
     loop {
@@ -63,7 +63,8 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
     }
 }
 
-/// Returns the membership change that publishes this member's name, URLs and incarnation.
+/// Returns the membership change that publishes this member's name, its URLs and its incarnation. The incarnation is a random number that
+/// was chosen when the member's data directory was created.
 pub fn attributes(peers: &Peers, config: &Config) -> Change {
     Change::Publish {
         id: peers.me.member,
@@ -138,7 +139,8 @@ pub async fn publish(
     }
 }
 
-/// On the leader, completes a membership change that a former leader left half done, and promotes new voters that have caught up.
+/// Runs on the leader, where it completes a membership change that a former leader left half done. It also promotes the learners that are
+/// meant to become voters, once they have caught up.
 pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
     let mut members = raft.server_metrics();
     loop {

@@ -23,7 +23,7 @@ pub enum Change {
         peer_urls: Vec<String>,
         is_learner: bool,
     },
-    /// Adds a witness.
+    /// Adds a witness, which is a member that votes but hands leadership over to other members.
     AddWitness {
         id: u64,
         peer_urls: Vec<String>,
@@ -38,7 +38,7 @@ pub enum Change {
     Promote {
         id: u64,
     },
-    /// A member that has started publishes its attributes.
+    /// A member that has started records its name, its client URLs and any new peer URLs in the cluster's membership.
     Publish {
         id: u64,
         name: String,
@@ -144,7 +144,8 @@ impl Change {
         }
     }
 
-    /// Returns whether a leader with these `members` rejects the change because it has already been made. Other changes are idempotent.
+    /// Returns whether a leader with these `members` would reject this membership change because it has already been made. That applies
+    /// only to removing a member that is gone and to promoting a member that is not a learner. All other changes are idempotent.
     pub fn is_refused_as_made(&self, members: &[Member]) -> bool {
         let find = |id: &u64| members.iter().find(|member| member.id == *id);
         match self {
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_publishes_its_new_address() {
+    fn member_can_register_a_new_peer_url_unless_another_member_has_it() {
         let publish = |port: u16| Change::Publish {
             id: 2,
             name: "m2".to_owned(),

@@ -46,7 +46,8 @@ pub struct Peer {
     peers: Arc<Peers>,
     candidacy: Arc<Candidacy>,
     link: Arc<Link>,
-    /// The connection lane that this client's appends use.
+    /// Which of the two connections to the other member this client uses for its append requests: the one for log entries, or the one for
+    /// heartbeats and other control messages.
     lane: Lane,
     verifier: Arc<Verifier>,
 }
@@ -80,8 +81,8 @@ struct CallerAndTarget {
 }
 
 impl CallerAndTarget {
-    /// Converts the `vote` in the target member's response into the vote to pass to Raft. `term` is the term in which the calling member
-    /// sent its request.
+    /// Converts the `vote` in the target member's response into the vote to pass to Raft. A vote for the calling member in a term later
+    /// than `term`, the term of its request, becomes a vote for the target. Any other vote is unchanged.
     fn vote(self, vote: Vote, term: u64) -> Vote {
         reported_vote(vote, self.from, term, self.to)
     }

@@ -216,7 +216,7 @@ fn why_stopped(raft: &Raft, integrity: &Integrity, view: &ArcSwap<Applied>) -> S
     format!("Raft has stopped: {error}")
 }
 
-/// Assembles the member, and also returns the tasks that do its work.
+/// Starts Raft and the peer listeners of this member. Returns the handles of the running member, and its background tasks.
 async fn start(
     parts: Parts,
     storage: Storage,
@@ -285,7 +285,8 @@ async fn start(
     Ok((running, work))
 }
 
-/// Keeps verifying the member's data and identity, and the others' health.
+/// Runs the member's background checks forever. They probe the other members, verify this member's files, address and data hash, and
+/// upgrade the data format when that is possible.
 async fn verify(
     service: Arc<PeerService>,
     attributes: Change,

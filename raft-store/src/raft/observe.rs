@@ -29,7 +29,8 @@ pub struct ApplyWatches {
 }
 
 impl ApplyWatches {
-    /// Passes the membership from the log to the peer transport: Raft's metrics do not have it yet right after a start.
+    /// Passes the membership from the Raft log to the peer transport. It is read directly from Raft's state, because right after a start
+    /// Raft's metrics do not have it yet.
     pub async fn set_members(&self, raft: &Raft, peers: &Peers) -> Result<(), OpenError> {
         let members = raft
             .with_raft_state(|state| state.membership_state.effective().membership().clone())
@@ -94,14 +95,15 @@ pub async fn watch_members(
 /// Whether the leader has recently been answered by a quorum, or a follower has recently heard from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {
-    /// Contact is established. It must be checked again at this time, which is set only if there are other voters.
+    /// The member is in contact with its cluster: as the leader it has recently been answered by a quorum, or as a follower it has recently
+    /// heard from the leader. The value is the time at which this must be checked again, or `None` if there are no other voters.
     Until(Option<Instant>),
     Lost,
 }
 
 /// Whether this member leads, and whether it has other voters to lead.
 struct Others {
-    /// Whether this member leads and other members vote too.
+    /// Whether this member is the leader and the cluster has other voters besides it.
     vote: bool,
     /// Whether this member is the leader, according to its own Raft state.
     leads: bool,

@@ -35,16 +35,17 @@ struct Probed {
     responds: bool,
     /// When the last probe failed.
     failed: Option<Instant>,
-    /// The member's last report, which is empty for a member of version 0.3.
+    /// The member's last response to a probe, which describes its state. It is empty if the member runs Xebec 0.3.
     report: Report,
-    /// The highest durable index that the member has reported.
+    /// The highest log index that the probed member has reported as durably stored on its disk.
     durable: Durable,
     /// A committed log index that the probed member has not applied yet, and the time at which that was first observed.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
-    /// The cluster's commit index at the last probe, if the member responded to it.
+    /// The cluster's commit index at the time of the last probe of this member, or `None` if the member did not respond to that probe. The
+    /// next probe checks whether the member has applied the log up to this index.
     committed_before: Option<u64>,
-    /// Whether the member has applied everything that was committed at the second-to-last probe.
+    /// Whether the other member has applied all entries that were committed at the time of the probe before the latest one.
     keeps_up: bool,
 }
 
@@ -192,7 +193,7 @@ impl Prober {
         }
     }
 
-    /// Returns the highest index that the member `id` has reported as durable.
+    /// Returns the highest log index that the member `id` has reported as durably stored on its disk.
     pub fn durable(&self, id: u64) -> Durable {
         self.members
             .lock()

@@ -3,8 +3,8 @@
 //! A query is sent as the body of a `Members` call, because an unknown kind of call would make a member of version 0.3 close the
 //! connection. Such a member ignores the body and responds with its member list, which reveals its version.
 //!
-//! A field that a later version adds must be optional: a response that does not parse is taken to come from version 0.3, and is not
-//! verified.
+//! A field that a later version adds must be optional. A response that does not parse is taken to come from version 0.3, and the leader
+//! then replicates to that member without verifying the member's log.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use crate::peer::{Connection, Kind, PeerError, Reply};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// Requests a [`Report`].
+    /// Requests the member's status as a [`Report`], which includes its commit and applied indexes and the state of its disk.
     Report,
     /// Requests a [`LogSummary`].
     Log,
-    /// Requests the hash of the key-value state at `revision`. That is the revision that the caller was at when it had applied log entry
-    /// `index`.
+    /// Requests the hash of another member's key-value state at `revision`. `index` is the Raft log entry after which the calling member's
+    /// own state was at that revision.
     Hash {
         index: u64,
         revision: i64,
     },
-    /// Tells the member to stop, because the leader has found its data wrong.
+    /// Tells the member to stop, because the leader has found that the member's data is incorrect.
     Stop {
         cause: String,
     },
@@ -42,8 +42,8 @@ pub enum Query {
     },
 }
 
-/// A leader's order that lets a waiting member begin its repair. The leader sends it only after a majority that excludes this member has
-/// just confirmed its leadership.
+/// The leader's permission for a member with damaged data, which is waiting for it, to begin its repair. The leader sends it only right
+/// after a majority that excludes this member has confirmed its leadership.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RepairOrder {
     pub vote: Vote,
@@ -102,7 +102,7 @@ pub struct LogSummary {
     pub committed: Option<EntryMark>,
     pub last: Option<EntryMark>,
     pub repair_number: u64,
-    /// Whether the member may change its own address.
+    /// Whether the member's configuration allows it to change its own peer URLs.
     pub may_move: bool,
 }
 

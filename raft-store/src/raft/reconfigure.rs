@@ -94,7 +94,7 @@ impl Reconfigure {
         Ok(())
     }
 
-    /// Executes a membership step that the leader has decided on by itself.
+    /// Executes one change of the Raft membership that the leader has initiated itself, rather than at a client's request.
     pub async fn step(&self, raft: &Raft, step: Step) -> Result<(), Error> {
         // Removed voters do not stay as learners.
         raft.change_membership(step, false)
@@ -103,7 +103,8 @@ impl Reconfigure {
         members_reported(raft).await
     }
 
-    /// Returns the current membership, and the leader's facts about the members' progress.
+    /// Returns the current membership, and what the leader knows about each member: how far its log matches, and whether it has responded
+    /// recently. Fails if this member is not the leader.
     pub fn look(&self, raft: &Raft) -> Result<(Membership, Facts), Error> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -156,7 +157,8 @@ fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts, since:
     others.any(|id| facts.active.contains(&id) && !is_heard(&id))
 }
 
-/// Waits until Raft's metrics show the members that are committed now. Raft applies and responds first, and reports afterwards.
+/// Waits until openraft's metrics show the membership that is committed now. The wait is needed because openraft responds to a membership
+/// change before it updates its metrics.
 pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     let committed = raft.with_raft_state(|state| *state.membership_state.committed().log_id());
     let committed = committed.await.map_err(|_| Error::Stopped)?;

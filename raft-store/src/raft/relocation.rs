@@ -68,7 +68,7 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     report.ok().map(Option::unwrap_or_default)
 }
 
-/// Rejects a member's own change of address while another process responds at the old one.
+/// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs. Any other change passes.
 pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     let Change::Publish {
         id,
@@ -112,8 +112,9 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whenever this member knows no leader, checks why no leader contacts it. If this process is a copy of the member, the process stops. If
-/// it is the member itself after a move to another address, it keeps running. Never returns.
+/// Checks, whenever this member knows no leader, whether this process is a duplicate: one that runs on a copy of the data of a member that
+/// is registered at another address. A duplicate is stopped. If the member has only moved to another address, the process keeps running.
+/// Never returns.
 pub async fn keep_address(
     prober: &Prober,
     publish: &Change,
@@ -131,7 +132,8 @@ pub async fn keep_address(
     }
 }
 
-/// Returns the message that explains why a copy of a member stops. `urls` are the member's registered peer URLs.
+/// Returns the message that explains why this process stops: its data directory is a copy of that of `member`, which still responds
+/// elsewhere. `urls` are the member's registered peer URLs.
 pub fn copy_message(member: u64, urls: &[String]) -> String {
     format!(
         "this data directory is a copy of member {member:x}, which still responds at {}. If the member is to move here, stop it there first",

@@ -22,17 +22,19 @@ pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Sta
 /// A snapshot of the whole state machine at one Raft log id.
 #[derive(Debug)]
 pub enum StateSnapshot {
-    /// This member's own state: a pinned view that is streamed on request.
+    /// A snapshot of this member's own state. It is a fixed point-in-time view of the database, which is streamed to another member on
+    /// request.
     Own(Arc<Source>),
     /// Another member's state: a received file that has been verified.
     Received(Received),
-    /// A state that is durable on this member, but of which no view is held open. It therefore has no data that could be sent to another
-    /// member.
+    /// A snapshot whose state is durable on this member's disk, but for which no read view of the database is kept open. It therefore has
+    /// no data that could be sent to another member.
     Durable,
 }
 
 impl StateSnapshot {
-    /// Returns the source from which this snapshot is sent to another member, if it has one.
+    /// Returns the pinned view of this member's state from which the snapshot can be streamed to another member. Returns `None` if the
+    /// snapshot holds no such view, as when it was received from another member.
     pub fn source(&self) -> Option<&Arc<Source>> {
         match self {
             StateSnapshot::Own(source) => Some(source),
@@ -73,7 +75,8 @@ impl SnapshotState {
     }
 }
 
-/// Makes the state durable, so that the log before it may be purged.
+/// The implementation of openraft's snapshot builder. It makes the applied state durable on disk, so that the log entries which that state
+/// already includes may be purged.
 pub struct SnapshotBuilder {
     pub engine: Arc<Engine>,
     pub disk: Arc<Disk>,

@@ -53,7 +53,8 @@ pub struct Applied {
 /// The shared state and channels to which the state machine publishes the results of applying entries.
 pub struct Outputs {
     pub view: Arc<ArcSwap<Applied>>,
-    /// The cache of rows for the current read view of the state. Its lock is held while that view is replaced.
+    /// The cache of database rows. It belongs to the view of the state that readers currently use, so its lock is held while that view is
+    /// replaced with a newer one.
     pub rows: Arc<Mutex<Rows>>,
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
@@ -82,7 +83,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
-    /// Whether anything has been applied since the member started, which means that the readers' view shows the current state.
+    /// Whether any log entry has been applied since the member started. Once that is so, the view that readers use shows the current state.
     runs: bool,
     outputs: Outputs,
     metrics: Metrics,

@@ -27,7 +27,8 @@ pub enum Verdict {
     Unknown,
 }
 
-/// Submits a proposal to the local Raft, if this member leads in `term`. It waits while the member leads without hearing from a majority.
+/// Submits a proposal to the local Raft node, provided that this member is the leader in `term`. If the member is the leader but has not
+/// heard from a majority recently, the call waits until that changes.
 pub async fn submit_here(raft: &Raft, term: u64, proposal: Proposal) -> Verdict {
     let mut progress = raft.data_metrics();
     loop {

@@ -6,7 +6,8 @@ use crate::codec::{Reader, put_u64};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 
 const ROW: &[u8] = b"raft-term-changes";
-/// The number of log ids that are kept, two for each change of term.
+/// The number of log ids that are kept in the record of recent Raft term changes. Each change of term takes two: the last id before the
+/// change and the first id after it.
 const IDS_KEPT: usize = 512;
 
 /// For each of the most recent changes of the Raft term, the log ids of the entries just before and just after it, oldest first. Term

@@ -10,8 +10,8 @@ use crate::codec::DecodeError;
 use crate::command::Batch;
 
 openraft::declare_raft_types!(
-    /// openraft's type configuration: there is one leader per term, and entries carry batches of commands. Responses bypass Raft, and go
-    /// from apply to the proposer.
+    /// openraft's type configuration: there is one leader per term, and log entries carry batches of commands. The response to a command is
+    /// not passed through openraft. The state machine sends it directly to the caller that proposed the command.
     pub TypeConfig:
         D = Proposal,
         R = (),
@@ -67,7 +67,8 @@ pub struct Proposal(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     batch: Batch,
-    /// The encoded batch, computed once for all senders.
+    /// The encoded form of the batch of commands. It is computed once, and is then shared by all tasks that send the batch to other
+    /// members.
     encoded: OnceLock<Bytes>,
 }
 

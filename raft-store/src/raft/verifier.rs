@@ -1,5 +1,6 @@
-//! A leader verifies each member's process before it replicates anything to it, once for each connection and term (ADR 0095). A member's
-//! data cannot be swapped without its connections closing, so a member with a different history never counts towards a majority.
+//! Verifies that a follower's history does not diverge from the leader's, before the leader replicates anything to it (ADR 0095). The
+//! leader does this once for each connection and term. That is enough because a member's data cannot be replaced without its connections
+//! closing. So a member with a different history never counts towards a majority.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,8 @@ use crate::repair::policy::{Admission, Follower, admit};
 
 pub struct Verifier {
     view: Arc<ArcSwap<Applied>>,
-    /// The prober, which is set once Raft is running, because Raft needs the network first.
+    /// The prober, which queries the other members about their health. It is set only once Raft is running, because it needs Raft, and Raft
+    /// cannot start before the network and this verifier exist.
     pub prober: OnceLock<Arc<Prober>>,
     /// The last decision about each member, so that a decision that persists is logged only once.
     decided: Mutex<BTreeMap<u64, Admission>>,
@@ -53,7 +55,8 @@ impl Verifier {
         }
     }
 
-    /// Succeeds if the leader of `vote` may replicate to `member` over this connection.
+    /// Checks that this member, as the leader elected with `vote`, may replicate its log to `member` over `connection`. The check compares
+    /// the two members' logs, and must succeed once for each connection and term.
     pub async fn verify(
         &self,
         member: u64,
@@ -119,13 +122,15 @@ impl Verifier {
     }
 }
 
-/// One verification of a member by the leader of `vote`.
+/// The context in which the leader acts on the result of checking one member's log against its own. `vote` is the leader's Raft vote, which
+/// identifies its term.
 struct Call<'a> {
     prober: &'a Prober,
     connection: &'a Connection,
     member: u64,
     vote: Vote,
-    /// Whether the leader's verdict on the member in this verification differs from its previous verdict.
+    /// Whether the leader's decision about this member, such as to replicate to it or to stop it, differs from its previous decision about
+    /// that member. Some messages are logged only then.
     is_news: bool,
 }
 
@@ -200,7 +205,8 @@ fn acknowledged(prober: &Prober, member: u64, vote: Vote) -> Acknowledged {
     }
 }
 
-/// Returns whether a majority confirms this member as the leader of `vote`, counting only acknowledgements from now on.
+/// Returns whether a majority of the voters confirms that this member is the leader in the term of `vote`. Only acknowledgements that
+/// follow this call count.
 async fn is_confirmed(prober: &Prober, vote: Vote) -> bool {
     let round = prober.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let round = tokio::time::timeout(PEER_RESPONSE_TIMEOUT / 2, round).await;

@@ -1,8 +1,9 @@
-//! The file that records that the members' data hashes differ and that no majority has confirmed this member's data. Because of it, even
-//! after a restart no member is given a copy of this data before the next comparison of hashes.
+//! The marker file that records that the members' data hashes differ and that no majority has confirmed this member's data. While the file
+//! exists, even after a restart, no other member is given a copy of this data before the next comparison of hashes.
 //!
-//! The file is stored in the folder of the disputed state, so a repair removes it. Older versions would reject it in the data directory
-//! itself. It holds the member's ID, because a reset gives the state to another member.
+//! The file is stored in the folder of the state database, so a repair, which replaces that folder, removes it. Older versions would reject
+//! an unknown file in the data directory itself. The file holds the member's ID, because after a cluster reset the same state belongs to a
+//! member with another ID.
 
 use std::path::PathBuf;
 use std::{fs, io};

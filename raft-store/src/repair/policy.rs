@@ -59,7 +59,7 @@ pub enum Action {
     Run,
     /// The member stops voting, and waits for the leader to order a repair.
     AwaitRepair,
-    /// The member fails, and leaves its data as it is.
+    /// The member stops with an error instead of repairing its data, which it leaves unchanged.
     Refuse,
 }
 
@@ -86,7 +86,8 @@ pub struct Follower {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Replicate,
-    /// The leader tells the member which entries it has lost, and then replicates to it.
+    /// The member's log has lost entries that the member had acknowledged. The leader tells the member which entries those are, and then
+    /// replicates to it as usual.
     CatchUp(Finding),
     /// The leader tells the member to stop so that its data can be repaired, but only after a majority has confirmed that it is still the
     /// leader.
@@ -95,7 +96,8 @@ pub enum Admission {
     Repair {
         diverged: bool,
     },
-    /// The leader sends the member nothing, because a copy of disputed data would count as an independent confirmation of that data.
+    /// The leader replicates nothing to the member, because members disagree about the data and it is not known which of them is right. A
+    /// copy of the leader's data would wrongly count as an independent confirmation of it.
     Withhold,
 }
 
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_stops_voting_only_if_its_data_is_unusable_or_a_repair_is_possible() {
+    fn damaged_member_stops_voting_only_if_its_data_is_unusable_or_it_can_be_repaired_now() {
         let unusable = Verdict::Unusable(Damage::State(String::new()));
         for (verdict, never_later_now) in [
             (Verdict::Whole, [Run, Run, Run]),
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_replaces_only_data_that_raft_cannot_bring_up_to_date() {
+    fn leader_replaces_the_data_of_a_follower_only_if_replication_cannot_bring_it_up_to_date() {
         use Admission::{CatchUp, Repair, Replicate, Stop, Withhold};
         let diverged = Finding::Diverged { index: 5 };
         let reverted = Finding::Reverted {

@@ -1,5 +1,5 @@
-//! Converts a stopped member's data between the formats of 0.4 and 0.5 (ADR 0151). The member keeps its identity, its vote, its log and
-//! its history, so the others do not notice.
+//! Converts a stopped member's data between the formats of Xebec 0.4 and 0.5 (ADR 0151). The member keeps its identity, its vote, its log
+//! and its key history, so the conversion is invisible to the other members.
 
 use std::io;
 use std::path::Path;

@@ -23,7 +23,7 @@ use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::repair::{inspect, moved_aside};
 use crate::{KeyRange, KeyValue, Member, OpenError, PutRequest, RangeRequest, limits};
 
-/// The key of the row that holds the [`Predecessor`].
+/// The key of the store row that holds the [`Predecessor`]: the record of the previous cluster, from whose data this one was created.
 const PREDECESSOR: &[u8] = b"predecessor";
 
 /// The previous cluster, from whose data this cluster was created by a restore or by forcing a new cluster.
@@ -93,7 +93,8 @@ impl StoppedMember {
         Self::read(path, false)
     }
 
-    /// Opens as much of a stopped member's data as can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
+    /// Opens as much of a stopped member's data as can be read. If [`Self::verify`] fails for the result, acknowledged writes may be
+    /// missing from it.
     pub fn open_accepting_loss(path: &Path) -> Result<Self, RestoreError> {
         Self::read(path, true)
     }
@@ -177,7 +178,7 @@ impl StoppedMember {
     }
 
     /// Returns the cluster that this data was restored from. It is known after [`crate::restore`] and [`force_new_cluster`], until
-    /// [`Self::found`] is called.
+    /// [`Self::found`] turns the data into a new cluster.
     pub fn predecessor(&self) -> Result<Option<Predecessor>, RestoreError> {
         let row = self.engine.get(Family::Meta, PREDECESSOR)?;
         Ok(row.and_then(|row| serde_json::from_slice(&row).ok()))

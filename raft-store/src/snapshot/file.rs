@@ -33,8 +33,8 @@ pub struct Summary {
 /// A callback that receives the rows of one block.
 pub type TakeRows<'a> = dyn FnMut(Family, Vec<(Bytes, Bytes)>) -> Result<(), SnapshotError> + 'a;
 
-/// Reads a whole snapshot and verifies it. With `skip_digest`, the final checksum may be wrong or absent, as in a copy of a file whose
-/// blocks are intact.
+/// Reads a whole snapshot and verifies it. With `skip_digest`, the checksum of the whole file at its end may be wrong or absent, as long as
+/// the individual blocks are intact.
 pub fn verify(path: &Path, skip_digest: bool) -> Result<Summary, SnapshotError> {
     read(path, skip_digest, &mut |_, _| Ok(()))
 }

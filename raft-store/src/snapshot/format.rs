@@ -45,7 +45,7 @@ pub struct Totals {
     pub bytes: u64,
 }
 
-/// A block's content.
+/// The content of one block of a snapshot file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Block {
     Header(Box<Header>),
@@ -174,7 +174,8 @@ fn decode_rows(payload: Bytes) -> Result<Block, DecodeError> {
     Ok(Block::Rows(family, rows))
 }
 
-/// Decodes arbitrary bytes as a block, with the first byte as its kind and a correct checksum. Returns whether the block was accepted.
+/// Decodes arbitrary bytes as a snapshot block, for fuzzing. The first byte selects the block's kind, and the rest is its payload. The
+/// correct checksum is supplied, so that decoding gets past that check. Returns whether the block was accepted.
 pub fn decode_foreign_block(data: &Bytes) -> bool {
     let Some(kind) = data.first() else {
         return false;

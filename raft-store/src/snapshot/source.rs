@@ -21,7 +21,7 @@ use crate::{Error, limits, threads};
 
 /// A consistent view of this member's state, from which a snapshot is streamed. Its rows stay on disk as long as it is held.
 pub struct Source {
-    /// A random id that identifies exactly these bytes to their receiver.
+    /// A random id by which the receiver of the snapshot recognizes this particular byte stream, and distinguishes it from other snapshots.
     pub id: u64,
     pub header: Header,
     pub taken: Instant,

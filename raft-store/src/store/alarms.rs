@@ -40,8 +40,8 @@ impl Store {
         self.inner.disk.status()
     }
 
-    /// Returns a handle to the same member for the few writes that must continue while disks are low. They may use its reserved disk space,
-    /// but an alarm rejects them like all other writes.
+    /// Returns a handle to the same member for the few writes that must continue while disk space is low. Writes through this handle may
+    /// use the member's reserved disk space. An active alarm still rejects them, as it does all other writes.
     pub fn with_reserve(&self) -> Store {
         Store {
             uses_reserve: true,

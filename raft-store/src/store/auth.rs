@@ -21,13 +21,14 @@ use crate::*;
 const TOKENS_LIMIT: usize = 100_000;
 
 impl Store {
-    /// Returns the auth rows as this member has applied them.
+    /// Returns the stored users, roles and other authentication data, as far as this member has applied them.
     pub fn auth_rows(&self) -> Arc<AuthRows> {
         self.inner.view.load().auth.clone()
     }
 
-    /// Returns a handle to the same member for a request that `auth_version` of the auth rows has authorized. Its reads and writes of keys
-    /// fail with [`Error::Fenced`], and change nothing, if authorization is enabled and another version is current by then.
+    /// Returns a handle to the same member for a request that was authorized against version `auth_version` of the users and roles. If
+    /// authorization is enabled and the users or roles have changed since, the handle's reads and writes of keys fail with
+    /// [`Error::Fenced`] and change nothing.
     pub fn authorized_by(&self, auth_version: u64) -> Store {
         Store {
             auth_version,
@@ -35,8 +36,8 @@ impl Store {
         }
     }
 
-    /// Replaces the stored authentication data `old` with `rows`, and sets whether authentication is enabled. Before the first change,
-    /// [`Self::members_without_auth`] must be empty.
+    /// Replaces the stored users and roles `old` with `rows`, and sets whether authentication is enabled. Before the first such change, all
+    /// other members must respond and be able to apply it, which means that [`Self::members_without_auth`] must be empty.
     ///
     /// # Errors
     ///
@@ -103,8 +104,9 @@ impl Store {
         Ok(attached_keys(&self.inner.view.load().snapshot, id).map_err(Failure::from)?)
     }
 
-    /// Wraps a command together with the version of the users and roles that authorized this handle's requests. If the store has never had
-    /// users or roles, the command is left unwrapped, so that the log is written as by releases without auth support.
+    /// Wraps a command together with the version of the auth data (users and roles) against which the requests of this `Store` handle were
+    /// authorized. If the store has never had users or roles, the command is returned unwrapped, so that the log keeps the format of
+    /// releases without auth support.
     pub(super) fn with_auth_version(&self, command: Command) -> Command {
         match self.inner.view.load().auth.version {
             0 => command,

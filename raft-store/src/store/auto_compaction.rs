@@ -22,7 +22,7 @@ pub enum AutoCompaction {
 #[derive(Debug)]
 struct History {
     policy: AutoCompaction,
-    /// The revision at each past check, oldest first.
+    /// The time of each past check for automatic compaction, with the store's revision at that time, oldest first.
     seen: VecDeque<(Instant, i64)>,
     compacted: i64,
     last: Option<Instant>,
@@ -47,8 +47,8 @@ impl History {
         }
     }
 
-    /// Returns the interval between checks. In periodic mode it is a tenth of the compaction interval, so that a compaction is at most that
-    /// much late.
+    /// Returns the interval at which auto-compaction checks whether a compaction is due. In periodic mode it is a tenth of the compaction
+    /// interval, so that a compaction is delayed by no more than that tenth.
     fn look_interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(_) => self.interval() / 10,

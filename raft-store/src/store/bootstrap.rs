@@ -184,7 +184,8 @@ fn check_unused(config: &Config, response: &ClusterInfo, id: u64) -> Result<(), 
     }
 }
 
-/// Returns the cluster id and the member id with which an existing cluster has added this member, which it identifies by its peer URLs.
+/// Asks the members of an existing cluster for their membership list, and finds this member in it by its peer URLs. Returns the id of the
+/// cluster and the id of this member.
 async fn joined(
     config: &Config,
     network: &Arc<dyn PeerNetwork>,
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictory_bootstrap_flags_are_rejected() {
+    fn initial_cluster_that_lacks_the_members_name_or_peer_url_is_rejected() {
         let listed = members(&[("a", "http://10.0.0.1:2380")]);
         let check = |name: &str, url: &str, expect: &str| {
             let mut config = Config::new("/none");

@@ -18,15 +18,16 @@ use crate::mvcc::rows::Rows;
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
-/// The amount of data that compactions have removed but that still takes disk space. It is not reclaimed after every compaction, because
-/// that would cost more than an idle cluster writes between two compactions.
+/// The amount of data that compactions have removed but that still takes disk space. The space is not reclaimed after every compaction,
+/// because reclaiming it would write more to the disk than an idle cluster writes between two compactions.
 #[derive(Default)]
 struct Removed {
     /// The number of changes that the latest compaction removed.
     rows: usize,
     /// The number of bytes removed since the last flush.
     bytes: usize,
-    /// The number of bytes of large values removed since the last merge.
+    /// The number of bytes of large values (those in RocksDB blob files) that were removed since the store last had RocksDB compact its
+    /// tables.
     blob_bytes: u64,
 }
 
@@ -48,7 +49,8 @@ impl Removed {
     }
 }
 
-/// Removes the history below the compaction floor until the store stops, and publishes its progress.
+/// Runs until the store stops, and deletes the history before the compacted revision that `floor` provides. It reports through `cleaned` up
+/// to which revision it has finished.
 pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,

@@ -75,7 +75,8 @@ impl Store {
         }
     }
 
-    /// Compares the other members with this member, which leads, and raises the CORRUPT alarm for one that differs.
+    /// Compares the hashes of the other members' data with the hash of this member, which is the leader. If a member's data differs, it
+    /// raises the CORRUPT alarm for that member and returns the member's id.
     ///
     /// # Errors
     ///
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_is_reported_as_corrupt_only_if_its_hash_response_is_comparable_and_differs() {
+    fn member_is_corrupt_if_its_hash_of_the_same_revisions_differs_or_its_revision_is_ahead() {
         let hash = |revision, compact_revision, hash_revision, hash| HashKvResponse {
             revision,
             hash,

@@ -19,7 +19,8 @@ pub struct Delays {
 }
 
 impl Delays {
-    /// Returns the time until which a command that arrives `now` may wait, or `None` if it is due at once.
+    /// Returns the time until which a command that arrives `now` may be held back, so that it can share a log entry with later commands.
+    /// Returns `None` if it must be proposed at once.
     pub fn deadline(&self, now: Instant, max_delay: Duration) -> Option<Instant> {
         let is_paused = self.paused_until.is_some_and(|until| now < until);
         (!max_delay.is_zero() && !is_paused).then(|| now + max_delay.min(limits::LONGEST_DELAY))
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn delaying_commands_to_batch_them_is_paused_while_it_saves_no_disk_syncs() {
+    fn write_batching_delay_is_suspended_after_delays_that_saved_no_disk_sync() {
         let (mut delays, now) = (Delays::default(), Instant::now());
         assert_eq!(delays.deadline(now, Duration::ZERO), None);
         for _ in 0..limits::DELAYS_WITHOUT_GAIN {

@@ -32,7 +32,7 @@ pub struct DiskMonitor {
     pub prober: Arc<Prober>,
     pub reconfigure: Arc<Reconfigure>,
     pub leadership: watch::Receiver<Leadership>,
-    /// The timeout for another member to take over the leadership.
+    /// How long this member waits for another member to take over, after it has begun to transfer its leadership.
     pub transfer_timeout: Duration,
 }
 
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_disk_blocks_writes_only_if_the_other_voters_with_free_space_are_no_majority() {
+    fn member_with_a_low_disk_blocks_writes_only_if_voters_with_free_space_lack_a_majority() {
         for (voters, with_space, needed) in [
             (&[1][..], &[][..], true),
             (&[1, 2], &[2], true),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_goes_to_the_most_up_to_date_active_and_fit_voter() {
+    fn leadership_is_transferred_to_the_most_up_to_date_responsive_voter_that_is_not_excluded() {
         let voters = [BTreeSet::from([1, 2, 3, 4])];
         let nodes =
             std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));

@@ -51,7 +51,8 @@ struct Submission {
     repeated: bool,
 }
 
-/// A future that yields a submitted batch with the leader's verdict.
+/// A future for a batch of commands that was submitted to the leader. It yields the submission and its outcome: committed, rejected or
+/// unknown.
 type Submitted = BoxFuture<'static, (Submission, Verdict)>;
 
 impl Driver {

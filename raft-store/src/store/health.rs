@@ -1,4 +1,4 @@
-//! The health of the members in the store's public API, and as metrics.
+//! Exposes the health of the cluster's members, both through the store's public API and as metrics.
 
 use std::sync::atomic::AtomicU64;
 

@@ -99,7 +99,8 @@ impl Deadlines {
         expired
     }
 
-    /// Schedules a retry of a failed lease revocation, unless the lease has since been renewed at the start of a new Raft term.
+    /// Schedules another attempt to revoke the lease `id` after a failed one. Does nothing if the lease is no longer being revoked, because
+    /// it was renewed at the start of a new Raft term.
     fn retry(&mut self, id: i64, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.ending) {
             self.order.remove(&(lease.deadline, id));

@@ -1,9 +1,9 @@
 //! Proposal batching: decides when to wait briefly for further commands, so that they share one log entry.
 //!
 //! Some clients send their next write as soon as the previous one is answered. If they were answered together, their next writes arrive
-//! close together, but not at the same instant. Without batching, a sole voter would start a log entry with the first write and make all
-//! others wait for the disk, and an entry costs it more than a command. So the voter first waits for the next writes of the clients that it
-//! has just answered. If those writes do not arrive, it waits less often.
+//! close together, but not at the same instant. Without batching, a sole voter would start a log entry with the first write, and make all
+//! other writes wait for that entry's disk sync. An additional entry also costs the voter more than an additional command in an entry. So
+//! the voter first waits for the next writes of the clients that it has just answered. If those writes do not arrive, it waits less often.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -19,7 +19,8 @@ use crate::limits;
 #[derive(Debug, Default)]
 struct Linger {
     hope: Option<Expectation>,
-    /// The number of batches that are proposed at once, before the member again tries waiting for more commands to fill a batch.
+    /// The number of upcoming batches that are proposed immediately, without waiting for more commands to join them. When it reaches 0, the
+    /// member tries waiting again.
     pass: u32,
     /// The number of consecutive times that this member waited for more commands to batch, and too few arrived.
     vain: u32,
@@ -28,11 +29,12 @@ struct Linger {
 /// Tracks how many further commands are expected from the clients that were just answered, so that the next batch can wait for them.
 #[derive(Clone, Copy, Debug)]
 struct Expectation {
-    /// The number of commands that will be in the queue once all expected commands have arrived.
+    /// The number of commands that will be queued for the next batch once the clients that were just answered have all sent their next
+    /// write.
     all: usize,
     /// The time at which responses were sent to the clients that are now expected to send further commands.
     since: Instant,
-    /// The number of commands that were queued when the lingering began.
+    /// The number of commands that were already queued when this member began to wait for more commands to batch with them.
     had: Option<usize>,
 }
 
@@ -44,7 +46,8 @@ enum Decision {
 }
 
 impl Linger {
-    /// Records that `answered` commands were answered together while `waiting` others are queued.
+    /// Records that responses to `answered` commands were just sent together, while `waiting` further commands are queued. The clients that
+    /// got a response are expected to send their next commands soon, so the next batch may wait for them.
     fn answered(&mut self, answered: usize, waiting: usize, now: Instant) {
         let all = answered + waiting;
         self.hope = None;
@@ -119,7 +122,8 @@ impl LingerTimer {
         })
     }
 
-    /// Records that `answered` commands were answered together while `waiting` others are queued.
+    /// Records that responses to `answered` commands were just sent together, while `waiting` further commands are queued. The clients that
+    /// got a response are expected to send their next commands soon, so the next batch may wait for them.
     pub fn answered(&mut self, answered: usize, waiting: usize) {
         self.gather.answered(answered, waiting, Instant::now());
     }
@@ -141,7 +145,8 @@ impl LingerTimer {
         }
     }
 
-    /// Waits until the linger time has elapsed.
+    /// Waits until the batching timer fires. That ends the short time for which a batch of proposals is held back so that more commands can
+    /// join it.
     pub async fn time(&self) {
         if let Err(error) = self.timer.rings().await {
             tracing::warn!(%error, "the proposal batching timer failed");
@@ -196,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_of_clients_that_were_answered_together_share_a_batch() {
+    fn batch_waits_for_the_next_commands_of_all_clients_that_were_just_answered() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         assert_eq!(gather.decide(1, now), Decision::Take, "nobody was answered");
         gather.answered(10, 0, now);
@@ -210,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn batching_does_not_linger_when_no_more_commands_are_expected() {
+    fn a_batch_is_proposed_without_waiting_when_no_more_commands_are_expected() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         gather.answered(1, 0, now);
         assert_eq!(gather.decide(1, now), Decision::Take, "a lone client");
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn batching_waits_for_more_commands_less_often_when_the_expected_ones_do_not_arrive() {
+    fn batching_waits_less_often_after_the_commands_that_it_waited_for_did_not_arrive() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         let mut tries = |came: usize| {
             let mut tried = 0;
@@ -242,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn linger_timer_fires_once_it_is_set() {
+    async fn batching_timer_fires_only_after_the_delay_that_was_set_last() {
         let timer = Timer::new().unwrap();
         timer.set(Duration::from_secs(1000)).unwrap();
         let early = tokio::time::timeout(Duration::from_millis(5), timer.rings()).await;

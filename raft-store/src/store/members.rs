@@ -42,8 +42,8 @@ impl Store {
         .await
     }
 
-    /// Adds a witness like [`Self::member_add`]. A witness is a voter that leads only until another member has caught up with it. A cluster
-    /// has at most one.
+    /// Adds a witness to the cluster, as [`Self::member_add`] adds an ordinary member. A witness is a voting member that, if it is elected,
+    /// stays the leader only until another member has caught up with it. A cluster has at most one witness.
     pub async fn member_add_witness(
         &self,
         peer_urls: Vec<String>,

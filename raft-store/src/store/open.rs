@@ -37,7 +37,8 @@ use crate::repair::Repairs;
 use crate::watch::Hub;
 use crate::{Config, Leadership, Metrics, OpenError};
 
-/// Opens the log and the state for writing, and starts the member. Both must already have been inspected, or newly created by a repair.
+/// Opens the Raft log and the state database for writing, and starts the member. The log and the database must already have been checked
+/// for damage, or newly created by a repair.
 pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();

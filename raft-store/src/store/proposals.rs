@@ -1,11 +1,14 @@
-//! Batches the commands of many callers into few log entries, and routes the responses back. Queued commands share the next entry.
+//! Batches the commands of many callers into few log entries, and routes the responses back. All commands that are queued go into the next
+//! entry.
 //!
-//! A response comes from this member's own apply and is matched by the entry's origin. So it needs no further hop, and an entry that an
-//! earlier run of the process wrote answers no caller.
+//! The responses are produced when this member itself applies the entry, so the leader need not send them back. An entry is matched to its
+//! callers by its origin, which identifies the run of the process that proposed it. An entry from an earlier run therefore answers no
+//! caller.
 //!
-//! A batch is submitted to the leader of one term only. If it is unknown whether that leader appended it to its log, the batch waits. If it
-//! is applied, it answers its callers. If an entry of a later term is applied first, it never will be, and it is submitted to the next
-//! leader. So nothing is applied twice, and clients do not notice a change of leader unless it takes longer than the request timeout.
+//! A batch is submitted to the leader of one term only. If it is unknown whether that leader appended the batch to its log, the batch
+//! waits. If the batch is then applied, its callers get their responses. If an entry of a later term is applied first, the batch can no
+//! longer be applied, and is submitted to the next leader. So nothing is applied twice, and clients do not notice a change of leader unless
+//! it takes longer than the request timeout.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -64,9 +67,10 @@ struct Queued {
 struct Caller {
     response: oneshot::Sender<Reply>,
     since: Instant,
-    /// The time until which the command may wait for others to share its log entry, if it may wait at all.
+    /// The time until which this caller's command may be held back, so that other commands can be batched with it into one Raft log entry.
+    /// It is `None` if the command must not be delayed.
     delayed_until: Option<Instant>,
-    /// If set, the command is valid only under the leader of this term.
+    /// If set, the command may be proposed only to the leader of this Raft term, and is invalid under any other leader.
     only_term: Option<u64>,
 }
 
@@ -210,7 +214,8 @@ impl Proposals {
         Some(proposal)
     }
 
-    /// Returns the time until which the queued commands wait for others, or `None` if they are due.
+    /// Returns the time until which the queued commands may wait for further commands to share one log entry with. Returns `None` if they
+    /// must be proposed now.
     pub(super) fn delayed_until(&self) -> Option<Instant> {
         let waiting = self.waiting.lock();
         let deadlines = waiting
@@ -426,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batch_overtaken_by_a_later_term_is_proposed_again() {
+    async fn batch_still_undecided_when_a_later_raft_term_begins_is_proposed_again() {
         let proposals = proposals();
         let caller = propose(&proposals, 7, None);
         let origin = |sequence| Origin {
@@ -498,7 +503,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn command_bound_to_one_term_never_reaches_another_leader() {
+    async fn command_restricted_to_one_term_fails_instead_of_reaching_the_leader_of_a_later_term() {
         let proposals = proposals();
         let caller = propose(&proposals, 7, Some(5));
         assert!(take(&proposals, 1, 6).await.is_empty());

@@ -40,7 +40,8 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Creates the handle, and the receiver of waiters that [`Rounds`] consumes.
+    /// Creates the handle through which linearizable reads request a read index. Also returns the receiving end of the queue of those
+    /// requests, which [`Rounds`] serves.
     pub fn new(
         sole_voter: Arc<AtomicBool>,
         leads: Arc<AtomicBool>,

@@ -139,8 +139,8 @@ impl Startup {
         }
     }
 
-    /// Waits for the leader's repair order for as long as the repair policy says. Returns `None` if the member is to run with its data as
-    /// it is.
+    /// If this member's data is damaged or wrong, waits until the leader orders a repair, and returns that order. The repair policy decides
+    /// whether to keep waiting. Returns `None` if the member is to run with its data as it is.
     async fn await_order(&self, found: &Inspection) -> Result<Option<RepairOrder>, OpenError> {
         let Some(cause) = found.verdict.cause() else {
             return Ok(None);

@@ -22,8 +22,8 @@ pub struct ToLeader {
 }
 
 impl ToLeader {
-    /// Runs `here` if this member leads, and otherwise sends the call to the leader. It retries until a leader responds or the timeout has
-    /// passed.
+    /// Gets a result from the leader. If this member is the leader, it runs `here`. Otherwise it sends `body` to the leader as a call of
+    /// this `kind`, and parses the response with `decode`. It retries until a leader responds or the timeout has passed.
     pub async fn ask<'a, T>(
         &'a self,
         kind: Kind,

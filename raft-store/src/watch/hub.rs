@@ -92,8 +92,8 @@ impl Hub {
         true
     }
 
-    /// Makes all watchers read their missing events from history, because the store's state was replaced by one with the revisions
-    /// `horizon`. Call it after the new state has become visible to reads.
+    /// Makes all watchers read the events that they have missed from the stored history. It is called when the store's whole state was
+    /// replaced, and `horizon` holds the revision bounds of the new state. Call it after the new state has become visible to reads.
     pub fn jump(&self, horizon: RevisionBounds) {
         self.metrics.revision.set(horizon.revision);
         self.ring.lock().restart(horizon.revision);
@@ -226,7 +226,7 @@ impl Hub {
         self.metrics.pending_events.set(events);
     }
 
-    /// Adds a watcher; returns the revision after which its queue receives everything.
+    /// Adds a watcher. Returns its queue, and a revision after which all matching events are delivered to that queue.
     pub fn register(&self, request: &WatchRequest) -> (Arc<Queue>, i64) {
         let queue = Arc::new(Queue::new(request.clone()));
         let mut watchers = self.watchers.lock();

@@ -62,7 +62,8 @@ impl Index {
         }
     }
 
-    /// Calls `visit` for every group that watches `key`; the group's address tells groups apart.
+    /// Calls `visit` for each key or key range that is watched and contains `key`, passing the group of its watchers. Callers can tell the
+    /// groups apart by their memory addresses.
     pub fn matching(&mut self, key: &Bytes, visit: &mut dyn FnMut(&Group)) {
         if let Some(group) = self.keys.get(key) {
             visit(group);

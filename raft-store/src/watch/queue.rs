@@ -16,7 +16,7 @@ pub struct Queue {
     pub filter: Filter,
     state: Mutex<State>,
     pub arrived: Notify,
-    /// Whether the queue's watcher is reading history.
+    /// Whether the watcher has fallen behind, so that it reads past events from the store's history instead of from this queue.
     behind: AtomicBool,
     /// The revision up to which the queue's watcher has consumed everything.
     taken: AtomicI64,
@@ -25,7 +25,8 @@ pub struct Queue {
 #[derive(Default)]
 struct State {
     revisions: VecDeque<Revision>,
-    /// The total memory size of the queued revisions, as `held` computes it.
+    /// The memory that the queued revisions occupy, in bytes. It counts the keys and values of their events, including the previous values,
+    /// as the function `held` does.
     bytes: usize,
     events: usize,
     overflowed: bool,
@@ -80,7 +81,7 @@ pub struct Backlog {
 pub enum Dequeued {
     Nothing,
     Revisions(Vec<Revision>),
-    /// Some revisions were dropped: all that is missing must be read from history.
+    /// The watcher's queue has overflowed and dropped some revisions. The watcher must read the missing revisions from the store's history.
     Overflowed,
     Closed,
 }
@@ -121,7 +122,8 @@ impl Filter {
         })
     }
 
-    /// Filters events that are already known to be in the watcher's range, so that only their kinds are checked.
+    /// Returns the events of `revision` that the watcher wants, or `None` if it wants none. The events must already be known to be in the
+    /// watcher's key range, so they are filtered only if the watcher excludes puts or deletes.
     pub fn apply_to_matched(&self, revision: &Revision) -> Option<Revision> {
         if self.drops_kinds() {
             self.apply(revision)
@@ -174,7 +176,8 @@ impl Queue {
         !before
     }
 
-    /// Records that the watcher has consumed everything up to revision `upto`, and whether it is `behind` and reads history.
+    /// Records that the watcher has consumed all events up to revision `upto`. `behind` says whether the watcher has fallen behind and is
+    /// reading its events from the store's history.
     pub fn note_taken(&self, upto: i64, behind: bool) {
         self.taken.store(upto, Ordering::Relaxed);
         self.behind.store(behind, Ordering::Relaxed);
@@ -201,7 +204,7 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Resets the queue after an overflow, so that it receives revisions again.
+    /// Empties a watcher's queue after it has overflowed, so that it accepts the events of new revisions again.
     pub fn reset(&self) {
         let mut state = self.state.lock();
         state.clear();
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_overflows_at_its_byte_limit_which_counts_previous_states() {
+    fn watcher_queue_overflows_at_its_byte_limit_and_previous_values_count_towards_it() {
         let queue = queue();
         let third = limits::WATCH_QUEUE_BYTES / 6;
         queue.note_taken(1, false);
@@ -316,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_accepts_a_single_revision_of_any_size() {
+    fn empty_watcher_queue_accepts_a_revision_that_is_larger_than_its_byte_limit() {
         let queue = queue();
         assert!(!queue.push(&revision(2, limits::WATCH_QUEUE_BYTES)));
         assert!(queue.push(&revision(3, 0)));

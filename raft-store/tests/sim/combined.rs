@@ -24,7 +24,7 @@ use Fault::{BadBlock, Behind, Emptied, LostCurrent, LostLog, Off, Reverted, Spar
 
 /// The number of writes that are acknowledged before the faults.
 const KEPT: usize = 4;
-/// For how long, in milliseconds, the cluster may take to accept writes steadily.
+/// The time, in milliseconds, within which the cluster must begin to accept writes without interruption.
 const LIMIT: u64 = 45_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,7 +219,7 @@ fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     backups
 }
 
-/// Writes more than the log keeps, so that the members that are off need a copy of the state.
+/// Writes more data than the Raft log retains. The members that are powered off then cannot catch up from the log, and need a snapshot.
 fn purge_log(world: &mut World) {
     for _ in 0..24 {
         world.require("a large write is acknowledged", |world| {
@@ -253,8 +253,8 @@ fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) {
     }
 }
 
-/// Returns whether the cluster accepts a write every second for 15 consecutive seconds. That is longer than the interval of the hash check,
-/// which encounters every bad disk block.
+/// Returns whether the cluster accepts a write every second for 15 consecutive seconds. That is longer than the interval at which members
+/// hash their data to compare it, so every bad disk block is read within that time.
 fn makes_progress(world: &mut World) -> bool {
     const SECONDS: u32 = 15;
     let (end, mut streak) = (world.net.now() + LIMIT * MILLI, 0);

@@ -58,7 +58,7 @@ impl World {
         (voters[0], voters[1])
     }
 
-    /// Flushes a member's state and shuts it down until [`Self::switch_on`].
+    /// Flushes the state of the member on host `at` and shuts the member down. It stays down until [`Self::switch_on`] is called.
     fn shut_down(&mut self, at: usize) {
         self.stop(at);
         self.hosts[at].starts_at = u64::MAX;
@@ -156,8 +156,8 @@ pub fn revert(world: &mut World) {
     world.require_progress(at);
 }
 
-/// Restores all machines from backups, and starts the machine with the newest data last. Writes that only this machine holds are lost,
-/// which counts as the operator's choice.
+/// Simulates a restore of the whole cluster. All machines but one are restored from older backups and started first, and the one with the
+/// newest data is started last. Writes that only this last machine holds are lost, which is accepted because the operator chose to restore.
 pub fn restore_all(world: &mut World) {
     let (newest, observer) = world.victim_and_observer();
     let others = world.serving().into_iter().filter(|at| *at != newest);
@@ -188,7 +188,8 @@ pub fn restore_all(world: &mut World) {
     world.require_repair(observer, newest, "has diverged");
 }
 
-/// Removes a member's log. The member must notice that by itself, because a sole member has nobody to tell it.
+/// Deletes all or part of a member's Raft log, and checks that the member is repaired. The member must detect the loss by itself, because
+/// in a single-member cluster no other member could report it.
 pub fn remove_log(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.switch_off(at);
@@ -240,7 +241,7 @@ pub fn alter(world: &mut World) {
     world.require_repair(observer, at, "another hash");
 }
 
-/// Deletes the logs of all running members, crashes all members later, and checks that nothing is lost.
+/// Deletes the Raft log's files of all members while they are running. Later it crashes all members, and checks that nothing is lost.
 pub fn unlink(world: &mut World) {
     let voters = world.calm();
     for at in &voters {

@@ -185,8 +185,8 @@ impl World {
         self.call(at, move |store| async move { store.move_leader(to).await });
     }
 
-    /// Compacts the store to a random revision that the first watch has already passed. That watch must miss no event, because its events
-    /// are the reference for all other watches.
+    /// Compacts the store to a random revision that the simulation's watch with the index 0 has already passed. That watch must miss no
+    /// event, because the events of all other watches are checked against its events.
     fn compact(&mut self) {
         let (Some(at), next) = (self.any_serving(), self.history.lock().watches[0].next) else {
             return;
@@ -259,7 +259,8 @@ impl World {
         );
     }
 
-    /// Moves a member to another address: it announces the address, and restarts there.
+    /// Moves the member on host `at` to a new peer URL. It asks the cluster to update the member's URL, and then restarts the member at
+    /// that URL.
     fn move_member(&mut self, at: usize) {
         let Some((asked, members)) = self.known_members() else {
             return;

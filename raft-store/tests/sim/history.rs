@@ -1,14 +1,15 @@
-//! The history of what clients did and saw, and the check whether a store that is linearizable, loses nothing and keeps its watch
-//! guarantees could have produced it.
+//! The history of the clients' requests and responses, and its checker. The checker decides whether the history is possible for a store
+//! that is linearizable, loses no write and keeps its watch guarantees.
 //!
-//! Revisions make a search for an order unnecessary: every write names its position, and every read names the state that it saw.
+//! The checker need not search for an order of the operations, because revisions give that order. Every write returns the revision that it
+//! created, and every read returns the revision that it saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_store::{Event, EventKind, KeyValue, WatchBatch};
 
-/// The parts of a key's newest value that the checks need.
+/// The newest state of a key as the simulation's checks need it: its value, its create and modification revisions, and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latest {
     pub value: String,
@@ -69,7 +70,7 @@ pub struct Op {
     pub seen: Seen,
 }
 
-/// A watch that continues regardless of what happens to its member.
+/// The record of a simulated client's watch: what it has received, and where it resumes if the member that serves it fails.
 #[derive(Clone, Debug)]
 pub struct Watched {
     /// The only key that is watched, or `None` for all keys.

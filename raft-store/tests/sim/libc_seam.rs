@@ -1,9 +1,9 @@
-//! Virtual time and randomness for the simulator's thread: a thread that waits makes virtual time jump, and the kernel's randomness comes
-//! from the seed.
+//! Virtual time and randomness for the simulator's thread. When that thread would wait, virtual time jumps ahead instead, and its random
+//! numbers come from the simulation's seed instead of the kernel.
 //!
-//! Three functions of libc are replaced in this program, so the product, tokio, openraft and the standard library run unchanged, and none
-//! of them can escape the seed. Other threads (RocksDB's) get the real functions. `pread` is replaced for all threads, so that a file can
-//! be on a bad block.
+//! Three functions of libc are replaced in this program. So the product, tokio, openraft and the standard library run unchanged, and their
+//! behaviour depends only on the seed. Other threads (RocksDB's) get the real functions. `pread` is replaced for all threads, so that reads
+//! of a file can fail as they would on a bad disk block.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
@@ -21,7 +21,7 @@ static UNREADABLE: RwLock<Vec<(u64, u64)>> = RwLock::new(Vec::new());
 thread_local! {
     /// The clock of the running host in nanoseconds, or `None` on threads that are not simulated.
     static CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
-    /// The time up to which the running host's clock may advance.
+    /// The time up to which the clock of the simulated host that runs on this thread may advance.
     static LIMIT: Cell<u64> = const { Cell::new(0) };
     /// The simulated time until which the currently running host has nothing to do. It is `None` until that host becomes idle.
     static IDLE_UNTIL: Cell<Option<u64>> = const { Cell::new(None) };

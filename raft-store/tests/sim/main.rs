@@ -1,9 +1,10 @@
 //! Simulates whole clusters on one thread in virtual time, with a seed that determines all faults and all randomness.
 //!
-//! Each seed runs in its own process, so that it finds the same world each time. See docs/adr/0013 for what replays exactly.
+//! Each seed runs in its own process, so that it starts from the same state each time. See docs/adr/0013 for what replays exactly.
 //! `SIM_SEEDS=FROM..TO` runs other seeds than the usual ones, and `SIM_SECONDS` runs them longer. `SIM_SEED=N` runs one seed in this
-//! process and prints what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios` or `combined` to
-//! run instead of random faults. `SIM_MINUTES` runs new seeds for that long, some of them with combined faults.
+//! process and prints what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names a scenario from the module
+//! `scenarios` or `combined` to run instead of random faults. `SIM_MINUTES` runs new seeds for that many minutes, some of them with
+//! combined faults.
 
 mod combined;
 mod disks;
@@ -30,7 +31,7 @@ const TEST: &str = "seeds";
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
 
-/// The marker in a seed's output that precedes its outcome.
+/// The text that precedes the outcome in the output of the simulation run for one seed.
 const OUTCOME: &str = ": outcome ";
 const SIMULATED: &str = ": simulated seconds ";
 /// The text that a simulation run prints if its members have used data format 3, which has compressed log records and references to large
@@ -138,8 +139,9 @@ fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
         .find_map(|line| Some(line.split_once(label)?.1))
 }
 
-/// Runs a seed like [`child`], and returns whether it passed and what it printed. A run with combined faults is also compared with a run of
-/// plain Raft. That comparison needs a build with the `planted-bugs` feature.
+/// Runs the simulation with `seed`, as [`child`] does, and returns whether it passed and what it printed. A run that combines several
+/// faults is also compared with a run of plain Raft, without the store's defences against faults. That comparison needs a build with the
+/// `planted-bugs` feature.
 fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let outcome =
         |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();

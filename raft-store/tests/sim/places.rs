@@ -142,7 +142,8 @@ pub fn distance(world: &mut World) {
     world.require_progress(voters[0]);
 }
 
-/// Checks that a member catches up, from the log or by a snapshot, over a link on which one entry takes longer than any timeout.
+/// Checks that a member catches up, from the log or by a snapshot, over a link so slow that sending one entry takes longer than any
+/// timeout.
 pub fn slow_link(world: &mut World) {
     let voters = world.calm();
     let (at, other) = (voters[0], voters[1]);

@@ -1,4 +1,5 @@
-//! Liveness checks: whenever a healthy majority can communicate, it accepts writes. A failure panics, and so fails the seed.
+//! Liveness checks of the simulation: whenever a majority of healthy members can communicate, the cluster must accept writes. A failed
+//! check panics, which fails the simulation run of that seed.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +66,8 @@ impl World {
         });
     }
 
-    /// Returns the hosts of the voters, as the member at host `at` knows them. A voter whose host does not serve is `None`.
+    /// Returns, for each voter that the member on the host `at` knows, the index of the simulated host that runs the voter. An element is
+    /// `None` if that voter is not serving on any host. The whole result is `None` if the host `at` has no running store.
     fn voters(&self, at: usize) -> Option<Vec<Option<usize>>> {
         let store = self.hosts[at].store()?;
         let members = store.status().members;
@@ -116,7 +118,8 @@ impl World {
             .collect()
     }
 
-    /// Keeps the current partitions and outages in place. If they leave a healthy majority that can communicate, it must accept a write.
+    /// Checks that a healthy majority of members that can communicate, if there is one, accepts a write. The current partitions and outages
+    /// are kept in place during the check.
     pub fn hold_faults(&mut self) {
         let starts: Vec<u64> = self
             .hosts

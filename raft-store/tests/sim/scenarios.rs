@@ -197,7 +197,8 @@ pub fn add_witness(world: &mut World) -> usize {
     world.add_host(Bootstrap::Existing { members })
 }
 
-/// Checks that a removed learner stops, although it requests no votes and the leader sends it nothing once its removal is in the log.
+/// Checks that a learner stops after it is removed from the cluster. Its removal is hard for it to notice: a learner sends no vote
+/// requests, and the leader sends it nothing once the removal is in the log.
 fn removed_learner(world: &mut World) {
     let leader = world.recover();
     let added = world.call(leader, |store| async move {

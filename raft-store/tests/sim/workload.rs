@@ -1,4 +1,5 @@
-//! The workload of one member's clients until the member stops: reads and writes of a few registers, leases, and watches.
+//! The workload that simulated clients run against one member until that member stops. They read and write a few single keys, and use
+//! leases and watches.
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ pub struct World {
     pub random: StdRng,
     pub dir: PathBuf,
     pub verbose: bool,
-    /// Whether members change their addresses by themselves, as masters do.
+    /// Whether a member that restarts at another address updates its peer URLs in the cluster by itself, as the member in a master does.
     pub may_move: bool,
     next_client: u64,
 }
@@ -193,7 +193,7 @@ impl World {
         newest.filter(|(_, now)| now.is_leader).map(|(at, _)| at)
     }
 
-    /// Moves the watches whose member has stopped to another member.
+    /// Restarts each test watch whose member has stopped, on a randomly chosen member that is serving.
     fn attach_watches(&mut self) {
         let count = self.history.lock().watches.len();
         for at in 0..count {
@@ -309,7 +309,7 @@ impl World {
             .find(|at| self.hosts[*at].config.name == member.name)
     }
 
-    /// Checks that the member's state matches the log.
+    /// Checks that the keys and values that the member serves are those that result from the changes in the simulation's recorded history.
     fn check_member(&mut self, member: &Member) {
         let Some(at) = self.host_of(member) else {
             return self

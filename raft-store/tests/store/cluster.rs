@@ -212,7 +212,7 @@ async fn a_member_that_no_leader_can_reach_learns_of_its_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_on_request_and_at_shutdown() {
+async fn leadership_is_transferred_on_request_and_when_the_leader_shuts_down() {
     let mut cluster = Cluster::found(3).await;
     let old = cluster.leader(None).await;
     let target = (old + 1) % 3;
@@ -287,7 +287,7 @@ async fn members_can_be_added_and_removed() {
     cluster.close().await;
 }
 
-/// Waits until a member votes.
+/// Waits until the member with the index `at` is a voter and no longer a learner.
 async fn await_voter(cluster: &Cluster, at: usize) {
     while cluster.member(at).status().is_learner {
         tokio::time::sleep(Duration::from_millis(20)).await;

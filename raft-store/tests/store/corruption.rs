@@ -6,7 +6,8 @@ use raft_store::{AlarmKind, Error};
 
 use crate::harness::{Cluster, put, try_put, within};
 
-/// Changes a value in the state in `path` as a faulty disk might, but keeps the checksums valid.
+/// Corrupts the store's database in `path` as a faulty disk might, by replacing the bytes `from` with `to` in its values. The database's
+/// checksums stay valid.
 fn damage(path: &Path, from: &[u8], to: &[u8]) {
     let mut options = rocksdb::Options::default();
     options.set_atomic_flush(true);

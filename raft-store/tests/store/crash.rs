@@ -69,13 +69,15 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Returns the offset at which the records end in a log segment that has not been reused.
+/// Returns the offset at which the records in a log segment end. The segment's file must not be a reused one, because only a new file is
+/// filled with zeros after its records.
 fn end_of_log(bytes: &[u8]) -> usize {
     let last = bytes.iter().rposition(|byte| *byte != 0).expect("a record");
     (last + 1).next_multiple_of(8)
 }
 
-/// A recording for crash tests: a member's data after one flush of its state, and its log as it was after each acknowledged write since.
+/// A recording for crash tests. It holds a member's data directory as it was after one flush of its state, and its Raft log as it was after
+/// each write that was acknowledged since that flush.
 struct Recorded {
     base: PathBuf,
     log: Vec<u8>,
@@ -128,7 +130,7 @@ impl Recorded {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_power_loss_at_any_byte_loses_nothing_acknowledged() {
+async fn power_loss_at_any_point_of_a_log_write_loses_no_acknowledged_write() {
     let dir = tempfile::tempdir().unwrap();
     let recorded = record(dir.path()).await;
     let to = dir.path().join("after");

@@ -34,7 +34,7 @@ async fn put_large(store: &Store, number: usize) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sole_member_starts_on_a_full_disk_and_accepts_writes_that_may_use_its_reserve() {
+async fn sole_member_starts_on_a_full_disk_and_accepts_only_writes_allowed_to_use_reserved_space() {
     for fill in [fill_disk::bytes, fill_disk::inodes] {
         let disk = SmallDisk::mount(DISK_BYTES).unwrap();
         let config = Config::new(disk.path().join("data"));
@@ -126,7 +126,7 @@ async fn member_with_a_full_disk_gives_up_leadership_and_later_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_reject_writes_while_there_is_no_quorum_without_a_member_low_on_disk() {
+async fn writes_are_rejected_while_the_quorum_depends_on_a_member_that_is_low_on_disk() {
     let (low, healthy, third) = (0, 1, 2);
     let mut cluster = Cluster::found_with(3, |config| {
         if config.name == "m0" {

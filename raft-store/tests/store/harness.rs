@@ -49,7 +49,7 @@ impl Switch {
         });
     }
 
-    /// Cuts the member off once `bytes` more bytes have been sent to it.
+    /// Cuts the network link to the member at `url` once `bytes` more bytes have been sent to that member.
     pub fn cut_after(&self, url: &str, bytes: u64) {
         let limit = self.sent(url) + bytes;
         self.0.send_modify(|wires| {
@@ -57,7 +57,7 @@ impl Switch {
         });
     }
 
-    /// Waits until the member is cut off.
+    /// Waits until this simulated network switch has cut off the member with the peer URL `url` from the other members.
     pub async fn until_cut(&self, url: &str) {
         let mut wires = self.0.subscribe();
         within(wires.wait_for(|wires| wires.cut.contains(url)))
@@ -87,7 +87,8 @@ impl Switch {
     }
 }
 
-/// A member's peer network, whose TCP connections go through the test's [`Switch`].
+/// The network through which a member reaches its peers in a test. Its TCP connections go through a [`Switch`], with which the test can cut
+/// the member off from the others.
 struct Switched {
     tcp: Tcp,
     own: String,

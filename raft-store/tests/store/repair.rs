@@ -97,8 +97,8 @@ async fn start_with_missing_files_fails_without_writing_and_succeeds_once_they_a
     }
 }
 
-/// Checks that a reset rejects data that the leader has found to be wrong. The repair markers in this test have the form in which version
-/// 0.4 wrote them.
+/// Checks that `force_new_cluster` rejects a member's data if the leader had found that data to be wrong. The test records that finding in
+/// `repair.json`, in the format that version 0.4 wrote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forcing_a_new_cluster_rejects_data_that_the_leader_found_wrong_unless_loss_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
@@ -191,7 +191,7 @@ async fn log_directory_that_is_removed_while_the_store_runs_is_recreated_with_al
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repaired_member_votes_again_and_keeps_its_old_data() {
+async fn repaired_member_votes_again_and_its_data_from_before_the_repair_is_kept_aside() {
     let mut cluster = Cluster::found(3).await;
     put(cluster.member(0), "a", "kept").await;
     cluster.shutdown(0).await;
@@ -272,7 +272,7 @@ async fn state_and_identity_files_deleted_while_the_member_runs_are_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outdated_identity_file_causes_no_data_to_be_deleted() {
+async fn state_directory_that_the_identity_file_does_not_name_is_moved_to_lost_and_found() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config::new(dir.path());
     open(&config).await.shutdown().await;

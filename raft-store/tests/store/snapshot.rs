@@ -154,7 +154,7 @@ async fn restore_with_bump_revision_and_mark_compacted_starts_after_all_earlier_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn store_counts_as_restored_until_it_becomes_a_new_cluster_or_has_run() {
+async fn store_counts_as_freshly_restored_only_until_it_is_started_or_made_a_new_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = (dir.path().join("old"), dir.path().join("backup"));
     let store = sample(&old).await;

@@ -61,7 +61,8 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
     (1, "vpn-auth: name=tailscale", Refused),
 ];
 
-/// Test cases at the boundary between a warning and an error, which is whether it is safe to ignore the setting.
+/// Test cases of k3s settings that Xebec accepts, warns about or rejects, chosen near the boundaries between those outcomes. An unsupported
+/// setting causes a warning if it is safe to ignore, and an error otherwise.
 #[rustfmt::skip]
 const BORDER: &[(&str, Outcome)] = &[
     ("disable: [gateway-api-crd]", Works),

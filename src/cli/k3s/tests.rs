@@ -1,4 +1,5 @@
-//! Tests of how k3s command lines are translated, and that the table agrees with Xebec's own flags.
+//! Tests of how k3s command lines are translated to Xebec's flags. They also check that the table of k3s settings agrees with the flags
+//! that Xebec really has.
 
 use std::ffi::{OsStr, OsString};
 
@@ -109,10 +110,10 @@ fn unsupported_setting_is_reported_without_its_value() {
     }
 }
 
-/// Checks that the k3s table has a row for every flag of each Kubernetes component. Each paragraph of `component_flags.txt` has a flag of
-/// k3s, and then the names of its component's flags in Kubernetes.
+/// Checks that the table of k3s settings has a row for every flag of each Kubernetes component. Each paragraph of `component_flags.txt`
+/// begins with the k3s flag that passes arguments to one component, followed by the names of that component's own flags.
 #[test]
-fn every_kubernetes_component_flag_has_a_row_in_the_k3s_table() {
+fn k3s_flag_translation_recognizes_every_flag_of_the_kubernetes_components() {
     let server = role("server");
     for component in include_str!("component_flags.txt").split("\n\n") {
         let mut words = component.split_whitespace();

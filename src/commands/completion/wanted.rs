@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_position_decides_what_is_completed() {
+    fn shell_completion_chooses_the_kind_of_candidates_from_the_words_before_the_cursor() {
         let object = |of: &str, prefix: &str| {
             Some(Wanted::Object {
                 of: of.into(),

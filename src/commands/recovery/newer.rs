@@ -1,4 +1,4 @@
-//! Warns about the newer changes that the restore of a snapshot would miss.
+//! Warns before a snapshot is restored if the continuous backup has newer changes, which the restored cluster would not have.
 
 use std::io::IsTerminal;
 use std::time::Duration;

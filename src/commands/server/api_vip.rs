@@ -61,8 +61,8 @@ impl Master {
     }
 }
 
-/// Rejects an `--api-vip` address at which this master could not serve. For an address that the cluster already has, a missing network link
-/// does not fail the start, because the link may come up later.
+/// Rejects an `--api-vip` address (the masters' virtual IP) at which this master could not serve the API. If the cluster already uses that
+/// address, the start does not fail for lack of a network interface that can hold it, because the interface may come up later.
 pub(super) fn check(args: &ServerArgs, advertised: IpAddr) -> Result<()> {
     let Some(vip) = args.network.api_vip else {
         return Ok(());
@@ -163,7 +163,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Takes or renews the virtual IP on the leader. Other masters only check that they could take it.
+    /// Takes or renews the virtual IP if this master is the leader (`leads`). Otherwise, it only checks that this master could take the
+    /// address.
     async fn step(
         &self,
         vip: IpAddr,

@@ -1,5 +1,5 @@
 //! Builds the configuration with which a master's control plane is started. This module also has the task that notices when the control
-//! plane's features no longer match those of the cluster.
+//! plane's Kubernetes version or feature gates no longer match those of the cluster.
 
 use anyhow::Result;
 use control_plane::{ControlPlaneConfig, Leadership, LivingMasters};
@@ -29,7 +29,8 @@ pub(super) fn adopt_features(
     Security::load(args)
 }
 
-/// Builds the task that restarts this master when the cluster's features change. Call it after [`adopt_features`].
+/// Builds the task that restarts this master when the cluster's Kubernetes version or feature gates change. Call it after
+/// [`adopt_features`].
 pub(super) fn follower(
     store: &raft_store::Store,
     resolved: &ResolvedConfig,

@@ -1,4 +1,4 @@
-//! Connects the journal of changes with this master's store.
+//! Sets up the journal of object changes, which `xebec history` and `xebec undo` read, on this master's store.
 
 use std::sync::Arc;
 

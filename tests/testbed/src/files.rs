@@ -32,7 +32,8 @@ pub fn beside(name: &str) -> Result<PathBuf> {
     Ok(folder.context("a program is in a folder")?.join(name))
 }
 
-/// Returns the path of a build artifact like [`beside`], but fails if the file is missing.
+/// Returns the path of the build artifact `name`, from the same Cargo profile as this program or test. Unlike [`beside`], it fails if the
+/// file is missing.
 pub fn built(name: &str) -> Result<PathBuf> {
     let file = beside(name)?;
     ensure!(

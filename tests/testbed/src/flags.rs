@@ -49,7 +49,8 @@ pub fn store_peer(url: &str) -> [String; 2] {
     ]
 }
 
-/// Whether a program needs the subcommand `store` before etcd's flags.
+/// Returns whether `program` is a Xebec binary, going by its file name. Unlike etcd, such a binary needs the subcommand `store` before
+/// etcd's flags.
 pub fn is_xebec(program: &Path) -> bool {
     let file = program.file_name();
     file.is_some_and(|file| file.to_string_lossy().starts_with("xebec"))

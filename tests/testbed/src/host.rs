@@ -56,7 +56,7 @@ impl Host {
         ip(&format!("-n {} {arguments}", self.name()?))
     }
 
-    /// Pulls the host's cable, or plugs it in again.
+    /// Sets the host's network link up if `plugged` is true and down otherwise, which simulates plugging in or pulling its network cable.
     pub fn set_plugged(&self, plugged: bool) -> Result<()> {
         let state = if plugged { "up" } else { "down" };
         ip(&format!("link set {} {state}", self.name()?)).map(drop)

@@ -121,7 +121,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Kills the process if it runs, and discards all that was not synced to the disk of [`Machine::add_disk`]. It starts nothing.
+    /// Simulates a power cut. It kills the machine's process if that is running, and discards all unsynced writes to the disk that
+    /// [`Machine::add_disk`] has added. The process is not started again.
     pub fn cut_power(&mut self) -> Result<()> {
         self.process.take().map(Process::kill).transpose()?;
         let disk = self.disk();

@@ -21,7 +21,7 @@ const PROCESS_BRIDGES: &str = "xc";
 /// The first two bytes of the addresses of [`Network::of_this_process`], which hardly anything else on a test machine uses.
 const PROCESS_RANGE: [u8; 2] = [172, 30];
 
-/// The counter that numbers the networks in this sandbox.
+/// The counter that gives each test network created in this sandbox its own number.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
 /// A /24 test network to which hosts are connected. The calling process has the network's first address. The network is removed when this
@@ -88,7 +88,7 @@ impl Network {
         Ipv4Addr::new(a, b, c, last)
     }
 
-    /// The caller's own address, and the default route of every host.
+    /// Returns the IP address that the calling process has on this test network. Every host on the network uses it as its default gateway.
     pub fn gateway(&self) -> Ipv4Addr {
         self.address(1)
     }

@@ -11,7 +11,8 @@ impl Random {
         Self(seed)
     }
 
-    /// Derives an independent generator, so that the draws of one user do not change the numbers that others get.
+    /// Derives an independent random generator, identified by `number`. Drawing from one derived generator does not change the numbers that
+    /// the others produce.
     pub fn fork(&self, number: u64) -> Self {
         let mut fork = Self(self.0 ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
         fork.next_u64();

@@ -142,7 +142,8 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     prints(&kubectl, "get secrets -n kube-system -o name", "")
 }
 
-/// Deletes the objects that pruning has held back, by running the commands that `xebec status` shows.
+/// Deletes the objects that were removed from an add-on's manifest but are exempt from automatic pruning. It runs the `kubectl` commands
+/// that `xebec status` shows for them, of which there must be `expected`.
 fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
     let printed =
         xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());

@@ -1,4 +1,4 @@
-//! The Kubernetes API as its clients use it.
+//! System tests that use the Kubernetes API as its clients do.
 
 mod aggregation;
 mod authorization;

@@ -30,8 +30,8 @@ fn chaos(flags: &[&str]) -> Result<()> {
     contains(&printed, "linearizable   holds")
 }
 
-/// Checks that the benchmarks' servers exit by themselves, because a server that is killed writes no profile. This is the short form of the
-/// training in `packaging/training.sh`.
+/// Checks that the servers that a benchmark starts exit gracefully, because a server that is killed writes no profile for profile-guided
+/// optimization. The test is a short version of the training run in `packaging/training.sh`.
 #[test]
 fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()> {
     for load in [
@@ -61,7 +61,7 @@ fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()
 }
 
 #[test]
-fn a_small_fleet_is_created_rolled_and_removed_on_three_masters() -> Result<()> {
+fn fleet_benchmark_creates_rolls_out_and_removes_a_small_workload_on_three_masters() -> Result<()> {
     let plot = tempfile::NamedTempFile::new()?;
     let start = format!("--start=xebec={}", binary()?.display());
     let plot_flag = format!("--plot={}", plot.path().display());
@@ -110,8 +110,8 @@ fn consistency_guarantees_hold_for_a_cluster_of_masters_under_faults() -> Result
     ])
 }
 
-/// Checks that killing leaders loses no write, and that time never goes backwards. How long writes stall depends on the machine, so only
-/// the long-running variant of this test checks that.
+/// Checks that killing leaders loses no write, and that revisions never go backwards. How long writes stall depends on the machine, so only
+/// the long-running variant of this test checks the stall time.
 #[test]
 fn killing_leaders_loses_no_write_and_revisions_never_go_backwards() -> Result<()> {
     let flags = ["--level=store", "--runs=2", "--write-limit=0"];
@@ -131,7 +131,7 @@ fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
 }
 
 #[test]
-fn a_lost_or_damaged_file_loses_nothing_acknowledged() -> Result<()> {
+fn store_loses_no_acknowledged_write_when_one_of_its_files_is_lost_or_damaged() -> Result<()> {
     let printed = run_chaos("file-sweep", &["--megabytes=2", "--faults=8"])?;
     contains(&printed, "8 of 8 faults on one of 1")?;
     contains(&printed, "8 of 8 faults on one of 3")

@@ -20,8 +20,8 @@ fn compare(subject: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the comparison script for `subject` against Xebec's control plane. For the subject `controllers` it ignores `COMPARISONS_RECORD`,
-/// because the long tests record those scenarios separately, all in one run.
+/// Runs the script `compare_{subject}.py` against Xebec's control plane. For the subject `controllers`, the environment variable
+/// `COMPARISONS_RECORD` is not passed to the script, because the long tests record those scenarios separately, all in one run.
 fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
     ensure_root_in_sandbox()?;
     let script = format!("tests/tests/system/comparisons/compare_{subject}.py");
@@ -52,7 +52,7 @@ fn controllers_reach_the_same_states_as_upstream_after_a_leader_change() -> Resu
 }
 
 #[test]
-fn tls_peers_are_accepted_or_rejected_as_gos_tls_library_does() -> Result<()> {
+fn tls_peers_are_accepted_or_rejected_as_by_the_tls_library_of_the_go_language() -> Result<()> {
     compare("tls")
 }
 

@@ -15,7 +15,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// A temporary directory with test files, in which shell commands are run with `k3s` resolving to the Xebec binary.
 struct Folder(tempfile::TempDir);
 
-/// A master without a node, on loopback.
+/// A test master that listens on the loopback address and runs no node agent.
 struct Master {
     _process: Process,
     folder: Folder,
@@ -204,7 +204,7 @@ plugins:
 ";
 
 #[test]
-fn hardened_k3s_configuration_takes_effect() -> Result<()> {
+fn pod_security_and_audit_settings_of_a_hardened_k3s_configuration_take_effect() -> Result<()> {
     let master = Folder::new(&[("config.yaml", HARDENED), ("psa.yaml", ADMISSION)])?
         .start("k3s server -c config.yaml")?;
     eventually("Pod Security is enforced", WAIT_TIMEOUT, || {

@@ -43,7 +43,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The binary that the machines are installed with.
+    /// Returns the path of the binary that is first installed on the machines. It is the released binary if one is given, and otherwise the
+    /// binary under test.
     fn first(&self) -> &Path {
         self.release.as_ref().unwrap_or(&self.build)
     }
@@ -53,7 +54,7 @@ struct Reference {
     clients: Clients,
     programs: Programs,
     site: Site,
-    /// The state after the last step.
+    /// The state of the reference cluster's nodes and pods after the last test step.
     state: State,
     findings: Vec<String>,
 }
@@ -100,7 +101,8 @@ impl Reference {
         })
     }
 
-    /// Runs one step. It fails only if the cluster does not recover; other findings are collected, so that one run shows them all.
+    /// Runs one step of the test, and waits for the cluster to recover from it. Returns an error only if the step's action fails or the
+    /// cluster does not recover. Other problems are collected in `findings`, so that one run shows them all.
     fn take(&mut self, step: &Step) -> Result<()> {
         let start = Instant::now();
         println!("==> {}", step.name);

@@ -1,4 +1,5 @@
-//! Tests that the commands work when things are broken, and that all find the cluster by the same rule. Needs root.
+//! Tests that the `xebec` commands still work when parts of the cluster are broken, and that all commands use the same rule to find the
+//! cluster. Needs root.
 
 mod completion;
 mod failover;

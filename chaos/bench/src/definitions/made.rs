@@ -4,9 +4,9 @@
 use serde_json::{Map, Value, json};
 use testbed::Random;
 
-/// The total size of the fields of one generated CRD, in bytes.
+/// The total size in bytes of the field schemas in one of the CRDs that the benchmark generates.
 const SIZE: usize = 73_000;
-/// The nesting depth of objects below `spec` and `status`.
+/// The nesting depth of the objects below `spec` and `status` in the CRDs that the benchmark generates.
 const DEPTH: usize = 4;
 const GROUP_SIZE: usize = 10;
 const WORDS: [&str; 24] = [

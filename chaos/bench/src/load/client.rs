@@ -142,8 +142,8 @@ pub async fn send(
     bail!("{method} {path} was rejected {ATTEMPTS} times")
 }
 
-/// Prints a warning, once, if the response reports an unknown field. With other versions of the CRDs, the server may drop fields, and the
-/// load then writes less than it should.
+/// Prints a warning if the response reports an unknown field, but only the first time. A server that has other versions of the CRDs may
+/// drop such fields, and the load test then writes less data than intended.
 fn warn_of_unknown_field(path: &str, response: &Response<Incoming>) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     let warnings = response.headers().get_all("warning");

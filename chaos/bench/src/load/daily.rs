@@ -16,9 +16,10 @@ struct Share {
     written_mb_each: f64,
 }
 
-/// Returns the items of a day's cost: one for an idle second, and one for each kind of write. The list is empty if the load has no idle
-/// step. What an idle server would have used during a step is subtracted from the cost of the step's writes, so that it is not counted
-/// twice.
+/// Returns the components of a server's CPU time and disk writes over one day. The first is the cost of an idle second, and it is followed
+/// by the cost of one write of each kind. Each also says how often it occurs in a day. The list is empty if the benchmark has no idle step.
+///
+/// What an idle server would have used during a step is subtracted from the cost of the step's writes, so that it is not counted twice.
 fn shares(steps: &[Step]) -> Vec<Share> {
     let Some(idle) = steps.iter().find(|step| step.role == Role::Idle) else {
         return Vec::new();

@@ -53,7 +53,8 @@ impl Informer {
         Self { query, ..self }
     }
 
-    /// Lists and opens the watch. The returned task adds each event to `count`, and ends only with an error.
+    /// Lists the informer's objects, and opens a watch of them. Returns a future that increments `count` for each watch event, and that
+    /// ends only with an error.
     pub async fn start(
         self,
         connection: &Connection,

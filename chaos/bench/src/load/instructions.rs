@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counts_of_all_threads_are_added() {
+    fn instruction_counts_of_all_threads_are_summed() {
         let status =
             "events: Ir\nthreads: 1 2\nevents-1: 30\nframes-1: 1\nevents-1-0: 7\nevents-2: 12\n";
         assert_eq!(sum_of_threads(status).unwrap(), 42);

@@ -189,7 +189,8 @@ fn destination(number: usize) -> Value {
     json!({"server": "https://kubernetes.default.svc", "namespace": team(number)})
 }
 
-/// Returns the objects that an application deploys. Half of all applications are small, and one in ten is a large chart.
+/// Returns references to the objects that the generated Argo CD Application with this `number` deploys. Half of all Applications deploy
+/// only a few objects, and one in ten deploys as many as a large Helm chart.
 fn deployed(number: usize) -> impl Iterator<Item = Value> {
     const KINDS: [(&str, &str); 6] = [
         ("apps", "Deployment"),
@@ -263,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_application_statuses_are_as_large_as_real_ones() {
+    fn generated_statuses_of_argo_cd_applications_are_as_large_as_real_ones() {
         let kilobytes = |number| application_status(number).to_string().len() / 1000;
         assert!((6..10).contains(&kilobytes(0)), "{}", kilobytes(0));
         assert!((55..80).contains(&kilobytes(9)), "{}", kilobytes(9));

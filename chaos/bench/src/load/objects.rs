@@ -1,4 +1,4 @@
-//! The objects of built-in kinds that several loads write.
+//! Builds the objects of built-in kinds, such as Leases and Events, that several of the benchmark's workloads write.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

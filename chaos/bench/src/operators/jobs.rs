@@ -19,7 +19,8 @@ use crate::load::objects::core;
 use crate::load::{NAMESPACE, Session};
 
 const NODES: usize = 3;
-/// How long a pod runs. A Job controller batches its work for a shorter time, so it sees every state.
+/// How long each pod of a Job runs. It is longer than the period for which a Job controller batches its work, so the controller sees every
+/// state of the pod.
 const RUN_TIME: Duration = Duration::from_secs(2);
 /// The maximum time that the benchmark waits for the next change of any pod. It also limits the time between the removal of the last pod
 /// and that of the last Job.

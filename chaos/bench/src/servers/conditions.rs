@@ -68,7 +68,8 @@ pub async fn fill_journal(to: &Connection) -> Result<()> {
     )
 }
 
-/// Returns whether the server's change journal still holds the first change, or `None` if the server has no journal.
+/// Returns whether the server's change journal still has an entry for the benchmark's ConfigMap `first`, or `None` if the server has no
+/// journal.
 async fn has_first_change(from: &Connection) -> Result<Option<bool>> {
     let response = from
         .send(Method::GET, FIRST_CHANGE, "", Bytes::new())
@@ -114,7 +115,8 @@ pub async fn verify_slow_disk(to: &Connection, delay: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Writes the values one after another into an Event, deletes it, and returns the time of the fastest write.
+/// Creates an Event, patches one of its annotations to each of `values` in turn, and deletes the Event. Returns the duration of the fastest
+/// patch.
 async fn rewrite_event(to: &Connection, values: impl Iterator<Item = String>) -> Result<Duration> {
     let event = json!({"metadata": {"name": "bench"}, "involvedObject": {"kind": "ConfigMap", "namespace": "default", "name": "bench"}});
     to.post(EVENTS, event.to_string().into()).await?;

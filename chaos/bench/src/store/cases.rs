@@ -196,7 +196,7 @@ impl Case {
     }
 }
 
-/// Creates all the keys that the cases use.
+/// Writes all the keys that the benchmark's cases use into the server.
 pub async fn fill(server: &Server) -> Result<()> {
     let wires = server.wires(server.urls.len().max(2)).await?;
     let mut tasks = tokio::task::JoinSet::new();

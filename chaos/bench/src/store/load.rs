@@ -13,7 +13,7 @@ use super::server::Server;
 use super::wire::Wire;
 use crate::cpu;
 
-/// The measurements of one round.
+/// The measurements of one round of a store benchmark: the number of operations, the elapsed time, the CPU time and the latencies.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// The number of operations in the round, or of the other unit that the case counts, such as watch events.

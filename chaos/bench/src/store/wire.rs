@@ -23,8 +23,8 @@ use super::hpack::Headers;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const MESSAGE_HEADER: usize = 5;
-/// The HTTP/2 receive window that the client grants to servers, in bytes. No single stream uses it up, and the connection's window is
-/// replenished.
+/// The HTTP/2 receive window that the client grants to servers, in bytes. It is large enough that no single stream exhausts it, so the
+/// client sends window updates only for the connection as a whole.
 const WINDOW: u32 = 16 << 20;
 /// HTTP/2's initial flow control window: the bytes that may be sent before any window update.
 const FIRST_WINDOW: i64 = 65_535;
@@ -50,7 +50,7 @@ mod flag {
     pub const PADDED: u8 = 8;
 }
 
-/// One connection; clones share it.
+/// One connection of the load generator's minimal HTTP/2 client for gRPC calls. Clones share the connection.
 #[derive(Clone)]
 pub struct Wire(Rc<RefCell<State>>);
 

@@ -22,9 +22,11 @@ use crate::objects::Api;
 use crate::problems::abridged;
 
 const FINALIZER: &str = "xebec.io/helm-uninstall";
-/// The annotation that holds a [`Record`].
+/// The annotation that holds Xebec's [`Record`] of a HelmChart's release, such as where Helm stores it and whether it was installed for
+/// this HelmChart.
 const RECORD: &str = "xebec.io/helm-release";
-/// One of the two annotations through which several controllers divide the HelmCharts of a cluster among themselves.
+/// The annotation that names the controller that manages a HelmChart, in a cluster with several Helm controllers. Xebec ignores a HelmChart
+/// on which this annotation names another controller, or that has the annotation `UNMANAGED`.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
 const MANAGER: &str = "xebec";
@@ -48,9 +50,11 @@ struct Record {
     storage: String,
     /// Whether the release was installed for this HelmChart, by Xebec or by k3s.
     created: bool,
-    /// The digest of the inputs that are in effect. It is empty from the start of an upgrade until its success.
+    /// The digest of the Helm arguments and files with which the release was last deployed. It is empty from the start of an upgrade until
+    /// the upgrade has succeeded.
     digest: String,
-    /// Whether Helm's stored records of the release have been checked, and only administrators have been able to write them since then.
+    /// Whether the records in which Helm stores the release can be trusted. This is the case if they were checked to name only objects that
+    /// belong to the release, and only administrators have been able to write them since that check.
     verified: bool,
 }
 
@@ -62,7 +66,8 @@ impl Record {
 }
 
 struct Failure {
-    /// Identifies the versions of the HelmChart and its HelmChartConfig. An edit of either ends the backoff.
+    /// A text that identifies the versions of the HelmChart and its HelmChartConfig for which the reconciliation failed. An edit of either
+    /// object changes the text, which ends the backoff after the failure.
     version: String,
     delay: Duration,
     retry_at: Instant,
@@ -200,8 +205,9 @@ impl<'a> Charts<'a> {
         Ok(())
     }
 
-    /// Returns whether the HelmChart is in the trusted namespace or its user has all permissions. Helm runs on a master, with that master's
-    /// files and network, so no smaller role would confine a chart.
+    /// Returns whether the HelmChart may be installed. That is the case if it is in `kube-system`, or if the user that Helm impersonates
+    /// for it has all permissions in the cluster. Nothing less is accepted because Helm runs on a master, with access to that master's
+    /// files and network, so a more limited role would not confine the chart anyway.
     async fn is_permitted(&self, chart: &Value) -> Result<bool, Status> {
         if chart.namespace() == TRUSTED_NAMESPACE {
             return Ok(true);

@@ -38,8 +38,8 @@ pub struct Guard<'a> {
     api: &'a Api,
     release: &'a Release,
     name: String,
-    /// Whether the release needs the admission policy binding. A release in the HelmChart's own namespace does not need it, because the
-    /// users of that namespace are trusted.
+    /// Whether the release needs the admission policy binding that lets only administrators write Helm's release records. A release in the
+    /// HelmChart's own namespace does not need it, because the users of that namespace are trusted.
     is_needed: bool,
 }
 
@@ -54,7 +54,8 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// Creates the policy and the binding, or corrects them. Returns whether they were in effect already.
+    /// Creates or corrects the ValidatingAdmissionPolicy and its binding that let only administrators change the Helm release's records.
+    /// Returns whether both were in effect already. If the release needs no such protection, it deletes the binding and returns true.
     pub async fn ensure(&self) -> Result<bool, Status> {
         if !self.is_needed {
             return delete_binding(self.api, &self.name).await.map(|()| true);
@@ -144,8 +145,8 @@ impl<'a> Guard<'a> {
         Ok(())
     }
 
-    /// Returns whether Helm may delete the object: it is in the release's namespace, or has Helm's annotations for this release. The
-    /// namespace's users can set those annotations only inside the namespace.
+    /// Returns whether Helm may delete the object. It may if the object is in the release's namespace, or has Helm's annotations for this
+    /// release. The annotations can be trusted outside the namespace, because the namespace's users cannot set them there.
     fn may_delete(&self, live: &Value) -> bool {
         let Release {
             name, namespace, ..
@@ -174,7 +175,7 @@ async fn delete_binding(api: &Api, name: &str) -> Result<(), Status> {
     }
 }
 
-/// The path of a kind's collection.
+/// Returns the API path under which the objects of a kind are listed and created.
 fn collection((_, plural): Kind) -> String {
     format!("/apis/{API_VERSION}/{plural}")
 }

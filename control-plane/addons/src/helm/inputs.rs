@@ -148,8 +148,8 @@ impl Inputs {
         Ok(inputs)
     }
 
-    /// Returns the digest of the inputs. It is stored, so later versions must compute the same value: a different digest upgrades every
-    /// release.
+    /// Returns the digest of the Helm arguments and files whose change triggers an upgrade of the release. The digest is stored, so later
+    /// versions of Xebec must compute the same value. Otherwise they would upgrade every release.
     pub fn digest(&self) -> String {
         digest(&self.digests.concat())
     }

@@ -22,7 +22,8 @@ const MAX_MEMORY_BYTES: u64 = 2 << 30;
 const MAX_FILE_BYTES: u64 = 256 << 20;
 /// The number of bytes that are kept from the end of Helm's error output.
 const MAX_MESSAGE_BYTES: usize = 2000;
-/// The time that Helm gets for downloads and requests, in addition to the timeouts of the hooks before and after its writes.
+/// The time that a Helm process gets for downloads and API requests. Its total time limit is this time plus twice Helm's `--timeout`, which
+/// applies once to the chart's hooks before Helm's writes and once to those after them.
 const EXTRA_TIME: Duration = Duration::from_secs(120);
 const INHERITED: [&str; 7] = [
     "PATH",
@@ -47,7 +48,7 @@ pub enum Operation {
     Upgrade,
 }
 
-/// Helm, set up for one release.
+/// A runner of Helm commands for one release.
 pub struct Helm<'a> {
     config: &'a HelmConfig,
     release: &'a Release,

@@ -1,4 +1,5 @@
-//! A release as Helm stores it: one Secret or ConfigMap for each revision, with JSON in gzip in base64.
+//! A Helm release as Helm stores it: one Secret or ConfigMap for each revision. Each holds the revision as JSON that is compressed with
+//! gzip and then encoded in base64.
 
 use std::io::Read;
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub struct Revision {
     object: Value,
 }
 
-/// An object of a release whose deletion may lose data.
+/// An object that belongs to a Helm release and holds data, so that deleting the object may lose that data.
 pub struct DataObject {
     pub id: ObjectId,
     pub path: String,
@@ -241,7 +242,8 @@ impl Revision {
         Ok(with_id.collect())
     }
 
-    /// Returns the revision number in the stored release, by which Helm orders revisions. Helm ignores the label.
+    /// Returns the revision number inside the release data that Helm has stored for this revision. Helm orders revisions by this number,
+    /// and ignores the `version` label of the object that holds the data.
     pub fn stored_number(&self) -> Result<Option<i64>, ChartError> {
         Ok(fields(&self.content()?, "version")
             .filter_map(Value::as_i64)

@@ -1,4 +1,5 @@
-//! A real API server and the add-ons of two masters, in one process. Only the first master has files.
+//! The cluster for the add-on model test: a real API server and the add-on controllers of two masters, in one process. Only the first
+//! master has manifest files.
 
 use std::path::Path;
 use std::sync::Arc;

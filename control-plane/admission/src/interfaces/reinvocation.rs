@@ -17,7 +17,8 @@ pub struct ReinvocationContext {
     plugins: BTreeMap<&'static str, Calls>,
 }
 
-/// The reinvocation state of one plugin's webhooks or policies that ask to be reinvoked.
+/// The state with which one admission plugin decides which of its webhooks or policies to call a second time. It covers those whose
+/// `reinvocationPolicy` asks for another call if the object changes after their first call.
 #[derive(Debug, Default)]
 struct Calls {
     /// The webhooks or policies that were called since the object last changed.
@@ -55,7 +56,8 @@ impl ReinvocationContext {
         }
     }
 
-    /// Whether the webhook or policy `id` is to be called in this round.
+    /// Returns whether the webhook or policy `id` of `plugin` must be called in the current round of mutating admission. All are called in
+    /// the first round. In the reinvocation round, only those that were marked for reinvocation are called.
     pub fn wants(&self, plugin: &'static str, id: &str) -> bool {
         let again = || {
             self.plugins
@@ -71,8 +73,8 @@ impl ReinvocationContext {
         self.plugins.entry(plugin).or_default().changed();
     }
 
-    /// Records that a webhook or policy whose `reinvocationPolicy` asks for reinvocation was called. Call this after
-    /// [`ReinvocationContext::changed`].
+    /// Records that the webhook or policy `id`, whose `reinvocationPolicy` asks for reinvocation, was called. If that call changed the
+    /// object, call [`ReinvocationContext::changed`] first, so that the webhook is not reinvoked because of its own change.
     pub fn called(&mut self, plugin: &'static str, id: &str) {
         let calls = self.plugins.entry(plugin).or_default();
         calls.called.insert(id.to_owned());

@@ -55,7 +55,7 @@ impl<'w> ActivationSource<'w> {
         Self { namespace, ..self }
     }
 
-    /// Returns the new object of the write, or null if the write has none.
+    /// Returns the new object of the admission request, or null if the request has no new object.
     pub fn object(&self) -> &Value {
         &self.object
     }

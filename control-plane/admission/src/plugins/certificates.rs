@@ -223,7 +223,8 @@ impl Admission for CertificateSubjectRestriction {
     }
 }
 
-/// Records the requesting user in a new CSR, which clients may not set themselves. Upstream does this in the kind's storage.
+/// The admission plugin that records the requesting user in a new CertificateSigningRequest. Clients may not set those fields themselves.
+/// Upstream does this in the registry's storage code for that kind.
 pub(super) struct CertificateRequester;
 
 #[async_trait]

@@ -1,8 +1,8 @@
 //! Checks who may request admin access to devices, and who may write a ResourceClaim's status.
 //!
-//! Admin access bypasses a device's users, so it is limited to namespaces with a label that only administrators set. A claim's status has
-//! two writers: the component that binds claims, and the drivers, each for its own devices. Upstream checks this in the storage of the
-//! kinds; here it is an additional admission plugin.
+//! Admin access gives access to a device even while others are using it, so it is limited to namespaces with a label that only
+//! administrators set. A claim's status has two writers: the component that binds claims, and the drivers, each for its own devices.
+//! Upstream makes these checks in the REST storage of the kinds. Here they are an additional admission plugin.
 //!
 //! Upstream: `pkg/registry/resource`.
 

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn review_resources_skip_policies_always_and_webhooks_only_with_the_feature_gate() {
+    fn token_reviews_always_skip_policies_and_skip_webhooks_only_with_the_feature_gate() {
         let review = Attributes {
             group: "authentication.k8s.io".into(),
             resource: "tokenreviews".into(),

@@ -1,4 +1,5 @@
-//! ExtendedResourceToleration: a pod that requests a device tolerates the taint of that name, which keeps other pods off such nodes.
+//! ExtendedResourceToleration: gives a pod that requests an extended resource, such as a GPU, a toleration for the taint whose key is that
+//! resource's name. Nodes with such a resource can then be tainted to keep other pods off them.
 //!
 //! Upstream: `plugin/pkg/admission/extendedresourcetoleration`.
 

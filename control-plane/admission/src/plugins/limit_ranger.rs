@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_checked_only_for_the_amounts_that_it_changes() {
+    fn limit_range_checks_only_the_resource_quantities_that_an_update_changes() {
         let limit = json!({"type": "Container", "max": {"cpu": "1", "memory": "1Gi"}});
         let pod = |memory: &str| json!({"spec": {"containers": [{"resources": {"limits": {"cpu": "2", "memory": memory}}}]}});
         for (memory, old, expected) in [

@@ -120,7 +120,7 @@ impl Manifests {
         Ok(Some(Self { plugin, objects }))
     }
 
-    /// Returns a digest of the files that are in effect.
+    /// Returns a digest of the manifest files from which the current webhooks and policies were loaded.
     pub fn hash(&self) -> String {
         self.objects.hash()
     }

@@ -99,12 +99,13 @@ pub struct AdmissionOptions {
     pub(super) node_selectors: pod_node_selector::Configuration,
     pub(super) tolerations: pod_toleration_restriction::Configuration,
     pub(super) image_policy: Option<image_policy::Configuration>,
-    /// The manifests of webhooks and policies, by plugin.
+    /// The webhooks and policies that are defined in static manifest files instead of API objects, keyed by the name of the admission
+    /// plugin that runs them.
     manifests: BTreeMap<&'static str, Manifests>,
 }
 
-/// Formats the options in the form that masters of different versions compare. It leaves out the manifests, which change while a master
-/// runs.
+/// Formats the admission options as the text that masters compare with each other, even if they run different versions of Xebec. The text
+/// leaves out the webhooks and policies from static manifest files, because those change while a master runs.
 impl fmt::Debug for AdmissionOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AdmissionOptions")

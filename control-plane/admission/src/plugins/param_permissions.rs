@@ -31,7 +31,8 @@ struct ReadScope {
 }
 
 impl ParamPermissions {
-    /// Returns the resource of a `paramKind`. An unknown part is `*`, because it could later resolve to anything.
+    /// Returns the group, version and resource that a policy's `paramKind` refers to. A part that cannot be determined is returned as the
+    /// wildcard `*`, because it could later resolve to anything.
     fn resource(&self, kind: &Value) -> ReadScope {
         let any = || "*".to_owned();
         if !kind.is_object() {

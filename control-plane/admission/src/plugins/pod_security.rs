@@ -44,7 +44,8 @@ const TEMPLATES: [(&str, &str, &[&str]); 9] = [
     ("", "pods", &[]),
 ];
 
-/// The pod subresources that cannot change what a pod requests. Every other subresource is checked, including future ones.
+/// The pod subresources that Pod Security admission skips, because they cannot change the pod's spec. Every other subresource is checked,
+/// including future ones.
 const NO_POD: [&str; 8] = [
     "attach",
     "binding",

@@ -1,8 +1,8 @@
 //! ResourceQuota: charges an object against its namespace's quotas when it is written.
 //!
-//! The usage is stored in each quota's status, and changes in the same transaction as the object. So two servers never grant the same
-//! remainder, and a failed write uses nothing. A recount is correct if it reads the quota first and then counts objects that are at least
-//! as new, because any later create has changed the quota.
+//! The usage is stored in each quota's status, and changes in the same transaction as the object. So two API servers never both grant the
+//! same remaining quota, and a failed write consumes no quota. A recount of the usage is correct if it reads the quota first and then
+//! counts objects that are at least as new, because any later create also changes the quota.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
 

@@ -21,7 +21,8 @@ use mountable_secrets::Part;
 const DEFAULT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The lifetime that a pod's projected token requests. The token request extends a token with exactly this lifetime to a year.
+/// The lifetime in seconds that is requested for the service account token that this plugin projects into a pod. The API server recognizes
+/// a TokenRequest with exactly this lifetime, and issues a token that is valid for a year.
 const TOKEN_SECONDS: i64 = 3607;
 /// The number of attempts to look up a namespace's default service account. A controller creates that account, and may lag behind a new
 /// namespace.

@@ -342,7 +342,7 @@ async fn bound_pod_gets_the_zone_label_of_its_node() {
 }
 
 #[tokio::test]
-async fn claims_and_certificate_requests_are_defaulted_and_checked_by_their_admission_plugins() {
+async fn admission_plugins_default_and_check_volume_claims_and_certificate_signing_requests() {
     let mut cluster = Cluster::new();
     let class = |name: &str, created: i64| {
         json!({"metadata": {

@@ -14,7 +14,8 @@ use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
 /// The new and the old object of an admission request, both in one API version.
 pub(crate) struct VersionedAttributes {
     pub mapping: ResourceMapping,
-    /// The converted objects, or `None` if the write's own objects are already in this version.
+    /// The admission request's new and old object after conversion to the API version in `mapping`. It is `None` if the request's objects
+    /// are already in that version.
     converted: Option<Converted>,
     serialized: OnceLock<Serialized>,
 }
@@ -70,7 +71,8 @@ impl VersionedAttributes {
         }
     }
 
-    /// Returns the old object in this version.
+    /// Returns the object as it was before the write, in the API version of these attributes. Returns `None` if the write has no old
+    /// object.
     pub fn old<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
         match &self.converted {
             Some(converted) => converted.old.as_ref(),

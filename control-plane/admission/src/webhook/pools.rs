@@ -20,7 +20,7 @@ pub(super) type HttpClient = Client<Connector, Full<Bytes>>;
 pub(super) struct Pools {
     connector: Connector,
     common: HttpClient,
-    /// The pools by the node and address of their endpoint.
+    /// The connection pool for each endpoint of the webhook's Service, keyed by the endpoint's node name and address.
     by_endpoint: Mutex<HashMap<(String, SocketAddr), HttpClient>>,
 }
 

@@ -21,7 +21,7 @@ const ERROR_TEXT_BYTES: usize = 2048;
 
 static LARGE: Semaphore = Semaphore::const_new(LARGE_RESPONSES);
 
-/// A successful response.
+/// A successful HTTP response from a webhook.
 #[derive(Debug)]
 pub struct Reply {
     pub body: Bytes,
@@ -152,7 +152,8 @@ mod tests {
 
     const LENGTH: usize = 2 * LARGE_BYTES;
 
-    /// Returns an HTTP response of whose body only `sent` bytes have arrived, and the server's end of the connection.
+    /// Returns an HTTP response together with the server's end of its connection. Only the first `sent` bytes of the response's body have
+    /// arrived.
     async fn partial_response(sent: usize) -> (Response<Incoming>, DuplexStream) {
         let (near, mut far) = tokio::io::duplex(2 * LENGTH);
         let shaken = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_server_does_not_stop_the_responses_of_others() {
+    async fn slow_webhook_server_does_not_block_reading_large_responses_from_other_servers() {
         let permits = || Semaphore::new(LARGE_RESPONSES_PER_SERVER);
         let slow: &Semaphore = Box::leak(Box::new(permits()));
         for _ in 0..LARGE_RESPONSES {

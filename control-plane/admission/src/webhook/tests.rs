@@ -43,7 +43,7 @@ async fn webhook_connections_are_reused_and_shared() {
 }
 
 #[tokio::test]
-async fn a_server_must_show_a_certificate_signed_by_the_bundle() {
+async fn webhook_server_must_present_a_certificate_signed_by_its_configured_ca_bundle() {
     let (server, other) = (
         HookServer::start(|_| allowed()).await,
         HookServer::start(|_| allowed()).await,

@@ -28,9 +28,10 @@ use crate::registry::conditions;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay before an aggregated server that did not respond is checked again.
 const RETRY: Duration = Duration::from_secs(2);
-/// The pause that batches changes, which come in bursts when a Deployment is rolled out.
+/// The pause after each round of APIService availability checks. It lets the next round handle many changes at once, because changes come
+/// in bursts when a Deployment is rolled out.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the first attempt of a check may take before further attempts start in parallel.
+/// How long the first attempt to check an aggregated server's availability may take before further attempts start in parallel.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of each additional attempt of an availability check. These attempts start in parallel if the first one is slow.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +63,8 @@ impl Condition {
     }
 }
 
-/// The inputs of each APIService's last check.
+/// For each APIService, by name, the objects on which its last availability check was based: its spec, its Service and that Service's
+/// EndpointSlices.
 type CheckedInputs = HashMap<String, Vec<Arc<Value>>>;
 
 impl Availability {

@@ -1,5 +1,6 @@
-//! Adds the APIs of aggregated servers to this server's own discovery documents. Legacy and aggregated discovery are both lists of groups
-//! with versions, and differ in what they say about each.
+//! Adds the APIs of aggregated servers to this server's own discovery documents. This applies to both the legacy and the aggregated
+//! discovery format. Each format is a list of API groups with their versions, and they differ in the details that they give for a group or
+//! version.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apiserver/handler_discovery.go`.
 

@@ -14,7 +14,7 @@ pub(super) enum RemoteError {
     CaBundle(#[source] base64::DecodeError),
     #[error("{0}")]
     Tls(#[source] Cause),
-    /// A `CaBundle` or `Tls` error that has been cached since the APIService was read.
+    /// A `CaBundle` or `Tls` error that occurred when the APIService was read. It is cached, and is returned again for later requests.
     #[error(transparent)]
     Config(Arc<Self>),
     #[error("{}", dialer::cause(&**.0))]

@@ -21,8 +21,8 @@ static OUTAGES: Removable<Counter, 2> = Removable::new(
     &[],
 );
 
-/// The availability metrics of APIServices. It tracks which ones are available, because a new APIService that is not available yet has had
-/// no outage.
+/// The availability metrics of APIServices. It holds the names of the APIServices that are currently available, because an outage is
+/// counted only when one of those becomes unavailable. A new APIService that has never been available does not count as an outage.
 #[derive(Debug, Default)]
 pub(super) struct AggregatorMetrics(Mutex<HashSet<String>>);
 

@@ -38,8 +38,9 @@ impl Aggregator {
     }
 }
 
-/// Extracts the part of an aggregated server's OpenAPI v2 document that is merged: the paths below `prefix`, and the types that are not
-/// Kubernetes' own. A type name that both servers have denotes the same Go type.
+/// Extracts the parts of an aggregated server's OpenAPI v2 document that are merged into the API server's own document: the paths below
+/// `prefix`, and the types that are not built into Kubernetes. Built-in types can be left out because a type name that both servers use
+/// denotes the same Go type.
 pub(super) fn part(document: Value, prefix: &str) -> OpenApiParts {
     let Value::Object(mut document) = document else {
         return OpenApiParts::default();
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_api_services_own_openapi_paths_and_types_are_merged() {
+    fn openapi_merge_takes_only_the_paths_and_types_that_belong_to_the_api_service() {
         let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
         let document = json!({
             "swagger": "2.0",

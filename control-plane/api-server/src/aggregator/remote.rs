@@ -44,7 +44,8 @@ pub(crate) struct Remote {
 
 /// The connection settings and connections for an aggregated server. They are kept while the APIService's spec is unchanged.
 pub(super) struct Server {
-    /// The fields of the APIService's spec from which this value was built.
+    /// The settings in the APIService's spec that these connections were made for: the Service's location, `caBundle` and
+    /// `insecureSkipTLSVerify`.
     made_from: (Location, String, bool),
     transport: Result<Transport, Arc<RemoteError>>,
     pub discovered: ArcSwapOption<Discovered>,
@@ -106,7 +107,7 @@ impl Remote {
         }
     }
 
-    /// Whether the server has reported that it serves a resource.
+    /// Returns whether the aggregated API server's discovery document lists the resource `plural`.
     pub(super) fn lists(&self, plural: &str) -> bool {
         let discovered = self.server.discovered.load();
         let mut resources = discovered
@@ -115,7 +116,8 @@ impl Remote {
         resources.any(|resource| resource["resource"] == plural)
     }
 
-    /// Returns whether `self` and `other` have the same server and availability, and therefore the same discovery.
+    /// Returns whether `self` and `other` refer to the same aggregated API server and are both available or both unavailable. If so, their
+    /// discovery documents are the same.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.is_available == other.is_available && Arc::ptr_eq(&self.server, &other.server)
     }

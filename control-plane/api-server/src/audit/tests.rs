@@ -125,7 +125,7 @@ async fn protobuf_responses_are_audited_like_json_responses() {
 }
 
 #[tokio::test]
-async fn audit_levels_and_stages_follow_the_policy() {
+async fn audit_policy_decides_which_requests_are_logged_and_in_how_much_detail() {
     let directory = tempfile::tempdir().expect("directory");
     let auditor = auditor(
         directory.path(),
@@ -231,7 +231,7 @@ fn missing_audit_policy_file_is_an_error() {
 }
 
 #[tokio::test]
-async fn audit_event_of_a_create_names_the_stored_object_or_else_the_decoded_one() {
+async fn audit_event_of_a_create_takes_the_name_from_the_response_or_on_failure_from_the_request() {
     let directory = tempfile::tempdir().expect("a directory");
     let auditor = auditor(
         directory.path(),

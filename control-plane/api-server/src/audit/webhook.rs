@@ -23,7 +23,7 @@ const BUFFER_BYTES_LIMIT: usize = 64 << 20;
 const BATCH_BYTES: usize = 4 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The lower bound of every wait, regardless of the configuration.
+/// The minimum for the audit webhook's batch wait and retry backoff. It applies even if the configuration sets a shorter time.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 const LIST_HEAD: &[u8] =
     br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;

@@ -84,7 +84,8 @@ fn own_endpoints(core: &Core) -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Returns whether the object at `path` exists. A read costs the store less than a create that fails.
+/// Returns whether the object at `path` exists. Checking this before a create is worthwhile, because a read costs the store less than a
+/// create that fails.
 async fn exists(backend: &impl Backend, path: &str) -> Result<bool, Status> {
     match write(backend, Verb::Get, path.to_owned(), &Value::Null).await {
         Ok(()) => Ok(true),

@@ -40,7 +40,8 @@ pub(crate) struct CrdController {
     built_in: Vec<Arc<Resource>>,
     crds: Crds,
     watch: Watch,
-    /// The outdated states of CRDs that were changed or deleted. They are retired once the next registry snapshot is published.
+    /// The previous states of CRDs that were changed or deleted. They are marked as outdated once the next snapshot of the API's resource
+    /// registry is published.
     ending: Vec<Arc<CrdInfo>>,
     /// The tasks that remove the objects of terminating CRDs, by CRD name.
     finalizers: BTreeMap<Arc<str>, JoinHandle<()>>,

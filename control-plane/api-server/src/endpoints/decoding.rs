@@ -134,7 +134,8 @@ pub(crate) fn object(
     Ok(value)
 }
 
-/// Checks a value against the resource's type and applies all defaults.
+/// Checks a value against the resource's type and applies all defaults. Returns an error entry for each unknown field, which matters only
+/// for strict field validation.
 pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<StrictError>, Status> {
     complete_or(resource, value, |error| malformed(resource, error))
 }

@@ -25,8 +25,8 @@ use costs::Costs;
 /// The number of CPU-heavy requests that may run at once, per processor. It is more than one because some of them wait for the store. The
 /// limit bounds their total memory use.
 const RUNNING_PER_PROCESSOR: usize = 2;
-/// The maximum number of heavy requests that may wait for a webhook at the same time, while they hold their objects in memory. The requests
-/// of one flow-control flow may use at most half of this limit.
+/// The maximum number of CPU-heavy requests that may wait for a webhook at the same time, while they hold their objects in memory. The
+/// requests that API Priority and Fairness assigns to one flow may use at most half of this limit.
 const RELEASED_LIMIT: usize = 64;
 /// The `nice` value of the heavy work threads: high enough that small requests go first, and low enough that a lock held by such a thread
 /// is released soon.
@@ -36,7 +36,7 @@ thread_local! {
     static IS_HEAVY_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The thread pool for heavy work, and its queue.
+/// The thread pool and the queue for requests that need more than a few milliseconds of CPU time.
 pub(crate) struct HeavyWork {
     /// The pool's runtime. It is `None` only while the pool is being dropped.
     runtime: Option<Runtime>,

@@ -11,7 +11,8 @@ use crate::storage::scope::{Keys, ReadRevision, Scope};
 use crate::storage::selection::Selection;
 
 impl Context {
-    /// Returns the scope of a list, a watch or a deletecollection.
+    /// Returns the `Scope` of a list, a watch or a deletecollection request: which objects the request covers, and at which revision it
+    /// reads them.
     ///
     /// # Errors
     ///

@@ -61,7 +61,8 @@ impl Context {
         self.recorder.warn(sentence);
     }
 
-    /// Returns a copy of the context with another target, for legacy routes that map to new ones.
+    /// Returns a copy of this request context whose `RequestInfo` is replaced by `info`. It lets a request on a legacy route be handled as
+    /// a request on the equivalent new route.
     pub fn about(&self, info: RequestInfo) -> Self {
         Self {
             info,

@@ -41,7 +41,7 @@ pub(crate) struct Accepted {
 /// The media types that are supported in responses and in request bodies.
 const FORMATS: [&str; 3] = ["application/json", "application/yaml", PROTOBUF_MEDIA_TYPE];
 
-/// The forms that a request's response supports in addition to JSON and YAML.
+/// The response formats, besides JSON and YAML, that the server can offer for a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offered {
     /// Whether the response can be the full objects encoded as protobuf.
@@ -72,7 +72,9 @@ impl Accepted {
         Self::first(headers, has_form).ok_or_else(|| Status::not_acceptable(&FORMATS))
     }
 
-    /// Returns the format for error responses, which have only one representation. It is JSON if the client accepts no supported format.
+    /// Returns the encoding in which an error response is sent, according to the `Accept` header. Media types that ask for a Table or
+    /// another converted form are ignored, because an error has no such form. The result is JSON if the client accepts no supported
+    /// encoding.
     pub fn of_errors(headers: &HeaderMap) -> Format {
         let is_plain = |accepted: &Self| accepted.shape == Shape::Object;
         Self::first(headers, is_plain).unwrap_or_default().format

@@ -1,4 +1,5 @@
-//! The origin of a request apart from its user: the peer's address, the impersonating user, and whether it is an undo.
+//! The facts about a request's origin other than its user: the peer's address, the user who impersonates, and whether the request undoes an
+//! earlier change for `xebec undo`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub struct Undo {
     pub is_dry_run: bool,
     /// Whether the object's `managedFields` are stored exactly as they are sent.
     pub keeps_managers: bool,
-    /// The uid that a recreated object gets in place of a new one.
+    /// The uid to give to an object that an undo recreates, instead of a newly generated uid.
     pub uid: Option<String>,
     pub generation: Option<i64>,
     pub status: Option<Value>,
@@ -46,7 +47,8 @@ impl Origin {
         restored.unwrap_or_else(api_machinery::new_uid)
     }
 
-    /// Gives a new object the generation and the status that it had before its deletion.
+    /// Sets the generation and the status that the object had before it was deleted, if this write recreates the object to undo that
+    /// deletion. Does nothing for other writes.
     pub(crate) fn restore_state(&self, object: &mut Value) {
         let Some(undo) = &self.undo else { return };
         if let Some(generation) = undo.generation {

@@ -228,7 +228,8 @@ fn metadata_only(mut object: Value, version: &str) -> Value {
     partial
 }
 
-/// Gives a success Status the resourceVersion of the object that was written or deleted, so that a client can wait for its cache to show it.
+/// Returns the success `status` with the resourceVersion of `written`, the object that was written or deleted. A client can then wait until
+/// its own cache has reached that version. Before Kubernetes 1.37, the status is returned unchanged.
 pub(crate) fn with_version_of(written: &[u8], mut status: Value) -> Value {
     if api_machinery::versions::since(features::KubernetesVersion::V1_37)
         && let Some(version) = api_machinery::scan::metadata_text(written, "resourceVersion")

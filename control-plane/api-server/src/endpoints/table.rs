@@ -61,7 +61,7 @@ pub(crate) fn render(
     with_columns(&columns, rows, meta, version, include_object)
 }
 
-/// Renders objects that are not stored as a Table, if the client asks for one.
+/// Renders objects that do not come from the store as a Table with `columns`. Returns `None` if the client did not ask for a Table.
 ///
 /// # Errors
 ///
@@ -101,7 +101,7 @@ fn with_columns(
     Ok(document)
 }
 
-/// Returns a Table whose last field is an empty list of rows.
+/// Returns a Table with the column definitions of `columns` and no rows. The empty list `rows` is the last field of its JSON.
 pub(crate) fn empty(columns: &Columns, meta: ListMeta, version: &str) -> Result<Value, Status> {
     let table = Table::new(columns.built_in(), meta);
     let mut document = serde_json::to_value(table).map_err(Status::internal_error)?;

@@ -24,7 +24,8 @@ pub(crate) fn add_warnings(response: &mut Response, sentences: &[String]) {
     }
 }
 
-/// Returns all warnings if they fit into the limit, and otherwise the first ones, truncated.
+/// Returns the warnings to send in a response. If all of them together fit the limit on characters, they are returned unchanged. Otherwise
+/// each is truncated, and those beyond the limit are dropped.
 fn shown(sentences: &[String]) -> impl Iterator<Item = &str> {
     let mut characters = 0;
     let fitting = sentences.iter().take_while(|sentence| {

@@ -26,9 +26,10 @@ const BASE64: &str = "base64.binary.k8s.io";
 /// How the chunks of a response are split into WebSocket messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Messages {
-    /// One text message for each line.
+    /// Each line of the response stream is sent as one WebSocket text message.
     Lines,
-    /// One message for each frame, without the frame's four-byte length prefix.
+    /// One binary WebSocket message for each length-prefixed frame of a protobuf watch stream. The message omits the frame's four-byte
+    /// length prefix.
     Frames,
     Binary,
     Base64,

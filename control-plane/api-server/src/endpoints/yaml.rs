@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn yaml_parses_to_the_same_values_as_with_the_standard_json_deserializer() {
+    fn yaml_parser_produces_the_same_json_values_as_plain_serde_deserialization() {
         for text in [
             "a: 1\nb: [x, 1.5, null, true, ~]\nc: {d: -3, e: \"\"}\nf: 18446744073709551615\n",
             "kind: ConfigMap\ndata:\n  1: a\n  yes: b\n  text: |\n    two\n    lines\n",

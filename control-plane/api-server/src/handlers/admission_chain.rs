@@ -159,7 +159,8 @@ impl Core {
         Ok(settled)
     }
 
-    /// Adds the companion writes of the plugins' commit plans to the write's transaction.
+    /// Adds to the write's transaction the writes of other objects that admission plugins want committed atomically with it. `settled`
+    /// holds the plugins' commit plans, which list those writes.
     pub fn add_extra_ops(
         &self,
         extra_ops: &mut ExtraOps,

@@ -23,8 +23,8 @@ use crate::registry::Resource;
 /// write has succeeded.
 pub(crate) const PLANS_LIMIT: usize = 500;
 
-/// Fills in a Service's allocated addresses and ports, and returns the operations to commit with it. `attempt` increases after each lost
-/// race.
+/// Fills in a Service's allocated addresses and ports, and returns the store operations to commit with the Service. `attempt` increases
+/// each time that the allocation is retried because a concurrent write got there first.
 ///
 /// # Errors
 ///
@@ -69,7 +69,7 @@ impl Requested {
     }
 }
 
-/// Returns the keys and values that record this Service's allocations in the store.
+/// Returns the store's keys and values that record the cluster IPs and node ports allocated to this Service.
 pub fn allocations_of(service: &Value) -> Vec<(Bytes, Bytes)> {
     let addresses = addresses::held(service).into_iter();
     let addresses = addresses.map(|address| addresses::entry(address, service));

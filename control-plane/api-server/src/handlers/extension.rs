@@ -80,19 +80,21 @@ pub trait Host: Send + Sync + 'static {
     /// Returns a served kind that passes `test`. The core group takes precedence over other built-in kinds, and those over custom ones.
     fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>>;
 
-    /// All served kinds, in the order of [`Self::find_kind`].
+    /// Returns all served kinds: first those of the core group, then the other built-in kinds, and then custom ones. This is the order in
+    /// which [`Self::find_kind`] searches them.
     fn kinds(&self) -> Vec<Arc<Kind>>;
 
     /// The number of a resource's objects.
     fn count(&self, group: &str, plural: &str) -> usize;
 
-    /// Whether the caller of an extension would be authorized for another request.
+    /// Returns whether the user who made the request `caller` would also be authorized for the request that `info` describes.
     async fn allows(&self, caller: &ExtensionRequest<'_>, info: &RequestInfo) -> bool;
 
     /// Records in the audit log that the caller of an extension has read the object at `path`.
     fn audit_read(&self, caller: &ExtensionRequest<'_>, path: &str, info: &RequestInfo);
 
-    /// Sends JSON through authorization, admission and audit, as if the caller of an extension had sent it.
+    /// Performs a write request with the JSON `body` on behalf of `caller`, the client of an extension. The request goes through
+    /// authorization, admission and audit as if that client had sent it itself.
     async fn write_as(
         &self,
         caller: &ExtensionRequest<'_>,
@@ -110,11 +112,12 @@ pub trait Extension: Send + Sync + 'static {
     /// Returns the path that the extension serves, including everything below it.
     fn path(&self) -> &'static str;
 
-    /// Gives the extension its host. It is called once, before the server's first write.
+    /// Starts the extension, and gives it the `Host`, through which it can use parts of the API server. It is called once, before the
+    /// server's first write.
     fn start(&self, _host: Arc<dyn Host>) {}
 
-    /// Returns whether [`Self::record`] needs to see this write. If the cache has only a converted form of the previous object, this is
-    /// called before that object is read from the store.
+    /// Returns whether [`Self::record`] needs to see this write. The server asks this when its cache has the previous object only in a
+    /// converted API version. If no extension needs the write, the server saves reading the unconverted object from the store.
     fn records(&self, _write: &Write<'_>) -> bool {
         false
     }

@@ -32,7 +32,7 @@ fn manager(cx: &Context) -> &str {
         .unwrap_or("unknown")
 }
 
-/// Returns a new object with the `managedFields` entry of its creator.
+/// Returns the newly created `object` with a `managedFields` entry that makes the request's field manager the owner of its fields.
 pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value {
     as_author(cx, resource, None, |author| {
         resource.types.track(author, None, object)

@@ -200,7 +200,7 @@ fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> 
     Ok(Response::json(StatusCode::OK, body))
 }
 
-/// The machine's architecture in the words that Kubernetes uses.
+/// Returns the machine's CPU architecture under the name that Kubernetes uses, such as `amd64` or `arm64`.
 fn platform() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -111,8 +111,9 @@ impl<'a> Unparsed<'a> {
         ))
     }
 
-    /// Computes a new object's `managedFields` as text, like [`created`](super::field_manager::created). Returns `None` if that function
-    /// must be used instead.
+    /// Computes the `managedFields` of a new object directly as JSON text, with the same result as
+    /// [`created`](super::field_manager::created). Returns `None` if the text form cannot be used for this object. The caller must then
+    /// call that other function instead.
     pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
         if !allows_text(resource)
             || object.field(&MANAGED_FIELDS).is_some()

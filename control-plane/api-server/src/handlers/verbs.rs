@@ -119,8 +119,9 @@ async fn run_on(
     }
 }
 
-/// Returns whether the form of the request's path is valid for the kind. Permissions in a namespace suffice to get here, so a namespaced
-/// path must not reach anything outside that namespace.
+/// Returns whether the form of the request's path is valid for the kind. For example, a cluster-scoped kind has no path below a namespace.
+/// This matters for security: a request for a namespaced path is authorized by permissions in that namespace alone, so it must not reach
+/// anything outside the namespace.
 fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
     let scope_matches = if kind.namespaced {
         info.in_namespace || !info.is_named
@@ -131,8 +132,8 @@ fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
     scope_matches && !watches_part && (info.rest.is_empty() || info.subresource == "proxy")
 }
 
-/// Dispatches a request to its verb's handler. A request's future is moved before it starts, and is as large as its largest branch, so all
-/// but the smallest verbs are boxed.
+/// Dispatches a request to its verb's handler. The futures of all but the smallest handlers are boxed. Otherwise this function's future,
+/// which is moved in memory before it starts, would be as large as that of the largest handler.
 async fn run_verb(
     core: &Core,
     cx: &Context,

@@ -13,15 +13,17 @@ use crate::handlers::Core;
 const HEAVY_BYTES: usize = 64 << 10;
 /// The number of scan steps from which a request takes milliseconds. One step takes on the order of ten nanoseconds.
 const HEAVY_STEPS: usize = 200_000;
-/// The estimated cost of finding one object in the cache and taking it, in scan steps. A step takes on the order of ten nanoseconds.
+/// The estimated cost of looking up one object in the cache and adding it to a response. The unit is one step of a cache scan, which takes
+/// on the order of ten nanoseconds.
 const STEPS_PER_OBJECT: usize = 4;
-/// The cost, in scan steps, of comparing one label of an object.
+/// The estimated cost of comparing one label of an object with a selector, in steps of about ten nanoseconds.
 const STEPS_PER_LABEL: usize = 1;
 /// The cost, in scan steps, of searching an object's JSON for one field.
 const STEPS_PER_FIELD: usize = 50;
-/// The estimated cost of computing an object's state at an earlier revision, measured in steps of a scan over the objects.
+/// The estimated extra cost per object of a list request that reads an earlier revision, for which the object's state at that revision must
+/// be computed. The unit is a scan step, which takes on the order of ten nanoseconds.
 const STEPS_INTO_THE_PAST: usize = 20;
-/// The paths that always count as heavy work, because their documents describe everything that is served.
+/// The URL paths whose requests always count as CPU-heavy, because their responses describe everything that the server serves.
 const HEAVY_PATHS: [&str; 2] = ["/openapi/", "/metrics"];
 
 /// The number of listed objects that cost one flow control seat.
@@ -115,7 +117,8 @@ fn is_plain(cx: &Context) -> bool {
     !cx.query.pretty && Accepted::of(&cx.headers, Offered::ALL).is_ok_and(Accepted::is_plain)
 }
 
-/// Returns the cost, in scan steps, of evaluating the query on one object.
+/// Returns the estimated cost of evaluating a list query on one object. The unit is a scan step, which takes on the order of ten
+/// nanoseconds.
 fn steps_per_object(query: &Query) -> usize {
     // Every term has its comma, also those within a set.
     let terms = |selector: &str| {

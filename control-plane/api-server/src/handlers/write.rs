@@ -26,7 +26,8 @@ pub(crate) struct ExtraOps {
 }
 
 impl ExtraOps {
-    /// Adds an update of another object, conditional on that object's resourceVersion.
+    /// Adds an update of `object` to the transaction that writes the request's own object. The transaction then succeeds only if `object`
+    /// is still stored at its resourceVersion.
     pub fn change(&mut self, resource: &Resource, object: &Value) -> Result<(), Status> {
         let key = storage_key(resource, &resource.key(object.namespace(), object.name()))?;
         self.compares.push(Compare::ModRevision {
@@ -77,7 +78,8 @@ pub(crate) async fn is_stored(
     }
 }
 
-/// Returns the operations that extensions add to the transaction of a write.
+/// Returns the store operations that the API server's extensions add to the transaction of a write. `current` is the object before the
+/// write, and `after` is its JSON after the write.
 async fn recorded(
     core: &Core,
     cx: &Context,

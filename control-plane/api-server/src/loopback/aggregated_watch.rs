@@ -32,7 +32,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of objects that are requested per page.
 const PAGE_LENGTH: usize = 500;
-/// The maximum memory for all objects of a resource while they are listed.
+/// The maximum memory, in bytes, that all objects of one resource of an aggregated API may take while they are listed for an in-process
+/// watch.
 const LIST_BYTES_LIMIT: usize = 128 << 20;
 /// The maximum size of one watch event from an aggregated API server, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;
@@ -51,7 +52,7 @@ pub(crate) fn watch(core: Arc<Core>, group: &str, plural: &str) -> WatchStream {
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// All objects at one resourceVersion.
+/// The result of listing a resource of an aggregated API server: all of its objects, and the resourceVersion of the list.
 #[derive(Default)]
 struct Listed {
     objects: Vec<Bytes>,
@@ -163,7 +164,8 @@ impl Reflector {
         }
     }
 
-    /// Sends all objects and then changes, until the watch cannot be resumed.
+    /// Sends the objects of `list` to the reader of the watch, and then every later change, until the watch on the aggregated server cannot
+    /// be resumed. Unless `is_first` is true, it first tells the reader that the watch has restarted.
     async fn watch_changes(&self, path: &str, list: Listed, is_first: bool) -> Result<(), Unheard> {
         if !is_first {
             self.emit(RawEvent::Restarted).await?;

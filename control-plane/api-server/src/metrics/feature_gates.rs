@@ -1,5 +1,5 @@
-//! `kubernetes_feature_enabled`: for each gate of the cluster's version, whether its feature works. Gates of upstream's internals are left
-//! out.
+//! The metric `kubernetes_feature_enabled`. For each feature gate of the cluster's Kubernetes version, it shows whether the gate is on and
+//! Xebec implements its feature. Gates that only choose between implementations inside upstream's code are left out.
 //!
 //! Upstream: `staging/src/k8s.io/component-base/metrics/prometheus/feature`.
 

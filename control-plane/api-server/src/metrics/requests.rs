@@ -134,7 +134,8 @@ const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a
 enum Target {
     /// A served resource, with the index of the requested subresource, if any.
     Served(Arc<Resource>, Option<usize>),
-    /// A resource that is aggregated, newly defined or nonexistent, given as group, version, resource and subresource.
+    /// A resource that is not in this server's registry: an aggregated server serves it, its CRD is very new, or it does not exist. The
+    /// array holds the request's group, version, resource and subresource.
     Unknown(Box<[String; 4]>),
     /// A non-resource path: one of [`PATHS`], or empty for any other.
     Path(&'static str),

@@ -1,5 +1,6 @@
-//! Limits the memory used by large request heads. Authentication comes before flow control and may wait for an issuer or a webhook, so
-//! nothing else limits how many heads an unauthenticated client keeps in memory.
+//! Limits the memory used by large request heads, which consist of a request's path, query and headers. Authentication comes before flow
+//! control, and may wait for an OIDC issuer or a webhook. So nothing else limits how many request heads an unauthenticated client can make
+//! the server hold in memory.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! The pipeline's calls to flow control.
+//! The calls that the API server's request pipeline makes to flow control (API Priority and Fairness).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/filters/priority-and-fairness.go`.
 

@@ -111,7 +111,8 @@ impl ProxyPrefix {
         }
     }
 
-    /// Rewrites a redirect or link for the client. Returns `None` if it needs no change.
+    /// Rewrites `text`, a redirect location or link from the proxied server, so that it leads through the proxy's path prefix. `server` is
+    /// the proxied server's host, and `asked` is the host that the client used. Returns `None` if the URL needs no change.
     pub(super) fn location(&self, text: &str, server: &str, asked: &str) -> Option<String> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
         let has_host = rest.len() != text.len() || text.starts_with("//");

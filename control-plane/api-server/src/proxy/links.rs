@@ -78,7 +78,7 @@ where
 
 enum State {
     Markup,
-    /// Inside raw text or a comment that ends at this string.
+    /// The HTML parser is inside a comment or a raw text element such as `<script>`, which ends at this string.
     Until(String),
     /// Rewriting was abandoned, and the rest of the page passes unchanged.
     GivenUp,
@@ -87,7 +87,7 @@ enum State {
 struct Page<F> {
     lead: F,
     state: State,
-    /// The buffered bytes of a construct whose end has not arrived yet.
+    /// The buffered bytes of a piece of HTML markup, such as a tag, whose end has not arrived yet.
     pending: Vec<u8>,
 }
 
@@ -116,7 +116,8 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
         out
     }
 
-    /// Writes the next part of `text` to `out` and returns its input length, or `None` if the part is incomplete.
+    /// Processes the next part of the HTML in `text`, such as a tag or a run of text, and writes it to `out` with its links rewritten.
+    /// Returns the number of bytes of `text` that it consumed, or `None` if more input is needed.
     fn step(&mut self, text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let length = match &self.state {
             State::GivenUp => text.len(),
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_rewritten_and_nothing_else_changes() {
+    fn links_in_a_proxied_html_page_get_the_proxy_prefix_and_all_other_text_is_unchanged() {
         for (page, expect) in [
             ("<a href=\"/x\">/x</a>", "<a href=\"/p/x\">/x</a>"),
             (

@@ -1,7 +1,8 @@
-//! Converts objects to the versions that their field managers wrote.
+//! Converts objects to the API versions in which their field managers wrote them.
 //!
-//! Ownership is worked out by pure functions, which cannot wait for a conversion webhook. They ask [`Conversions`], which records
-//! what is missing and fails. The caller fetches that and runs them again, until nothing is missing.
+//! Field ownership is computed by functions that do no I/O, and so cannot wait for a conversion webhook. They ask [`Conversions`] for a
+//! converted object. If it does not have that conversion yet, it records the request and returns an error. The caller then gets the
+//! recorded conversions from the webhook and runs the functions again, until no conversion is missing.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/internal/versionconverter.go`.
 
@@ -15,7 +16,8 @@ use crate::registry::Resource;
 use crate::registry::conversion::{CustomVersions, conversion_for};
 use crate::registry::types::CustomType;
 
-/// The maximum number of conversions for one write. An apply needs two for each version of its managers, and a few for pruning.
+/// The maximum number of conversions between API versions for one write. A server-side apply needs two for each API version in which the
+/// object's field managers have written, and a few more to prune the fields that are no longer applied.
 const CONVERSIONS_LIMIT: usize = 64;
 
 /// The conversions that one write has requested from its conversion webhook.
@@ -49,7 +51,9 @@ impl Conversions {
         converted.unwrap_or_else(|| Err("the conversion webhook was not called".to_owned()))
     }
 
-    /// Runs `work` repeatedly until every conversion that it requests has completed or failed.
+    /// Runs `work`, which may ask the given `Conversions` for objects in other API versions. If some of those conversions are still
+    /// missing, it fetches them from the conversion webhook and runs `work` again, until each has completed or failed. Returns the result
+    /// of the last run.
     ///
     /// # Errors
     ///
@@ -70,7 +74,7 @@ impl Conversions {
         }
     }
 
-    /// Returns a version to which objects still have to be converted.
+    /// Returns an API version for which a conversion has been requested but not done yet, if there is one.
     fn missing(&self) -> Option<String> {
         let all = self.0.lock();
         let missing = all.iter().find(|request| request.converted.is_none());

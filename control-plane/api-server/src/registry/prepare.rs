@@ -103,7 +103,8 @@ pub(crate) fn create(
     Ok(warnings)
 }
 
-/// Prepares and validates an updated object. Both objects must have a `resourceVersion`.
+/// Prepares and validates the updated `object`, and returns the warnings for the client. Both `object` and `old` must have a
+/// `resourceVersion`.
 ///
 /// # Errors
 ///
@@ -366,7 +367,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn objects_differ_only_by_spec_or_by_status_if_the_kind_has_no_status_subresource(has_status in any::<bool>(), new in object(), old in object()) {
+        fn comparing_objects_ignores_metadata_and_also_ignores_status_if_it_is_a_subresource(has_status in any::<bool>(), new in object(), old in object()) {
             let desired = |object: &Value| {
                 let mut members = object.as_object().expect("an object").clone();
                 members.retain(|name, _| name == "spec" || name == "status" && !has_status);

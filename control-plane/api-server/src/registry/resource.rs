@@ -27,8 +27,8 @@ pub(crate) struct Resource {
     pub api_version: String,
     /// The conversion between this version and the storage version, or `None` if they are the same.
     pub conversion: Option<Conversion>,
-    /// The watch cache of the objects, which holds them in this version unless there is a `conversion`. `None` for kinds that are not
-    /// stored.
+    /// The watch cache of this resource's objects, or `None` for a kind that is not stored. The cache holds the objects in this resource's
+    /// API version, unless `conversion` is set.
     pub cache: Option<Arc<KindCache>>,
     /// The [`View`] that fills this resource's cache with converted objects, if a webhook converts the stored objects to this version.
     pub view: Option<Arc<View>>,
@@ -80,7 +80,8 @@ impl Resource {
         self.types.strategy()
     }
 
-    /// Returns the value that an unset field has in a new object, or `None` if the field is omitted.
+    /// Returns the value that upstream's Go encoder writes for the top-level `field` when it is unset, such as `{}` for some kinds'
+    /// `status`. Returns `None` if the encoder omits the field.
     pub fn unset(&self, field: &str) -> Option<Value> {
         Schema::global().unset(self.stored_type?, field)
     }
@@ -101,7 +102,8 @@ impl Resource {
         conversion.filter(|_| self.crd_state.is_none())
     }
 
-    /// Parses a cached object into the version on which the kind's strategy works.
+    /// Parses a cached object, in the API version that the kind's REST strategy (its defaulting and validation) works on. That is the
+    /// storage version for a built-in kind, and the served version for a custom resource.
     pub fn parse(&self, current: &CachedObject) -> Value {
         let mut object = current.parse();
         self.stale_fields.remove_from(&mut object);
@@ -139,7 +141,8 @@ impl Resource {
         })
     }
 
-    /// Converts objects read from the store to the form in which the cache would hold them.
+    /// Converts objects that were read from the store to the form in which the watch cache holds them. Custom resources get their schema's
+    /// defaults, or are converted to this version by the conversion webhook.
     ///
     /// # Errors
     ///
@@ -163,7 +166,8 @@ impl Resource {
         Ok(present.collect())
     }
 
-    /// Converts one object read from the store to the form in which the cache would hold it.
+    /// Converts one object that was read from the store to the form in which this resource's watch cache would hold it. A custom resource
+    /// gets its defaults, or is converted by its conversion webhook.
     ///
     /// # Errors
     ///
@@ -176,7 +180,8 @@ impl Resource {
         present.ok_or_else(|| Status::internal_error("the object has no metadata"))
     }
 
-    /// Converts the bytes of a stored object to the version that the cache holds.
+    /// Converts the bytes of a stored object to the API version that this resource's cache holds. The bytes are returned unchanged unless
+    /// that needs a conversion webhook.
     ///
     /// # Errors
     ///

@@ -96,14 +96,14 @@ impl RegistrySnapshot {
     }
 }
 
-/// Holds the current snapshot.
+/// The registry of the kinds and resources that the API server serves. It holds their current [`RegistrySnapshot`].
 pub(crate) struct Registry {
     snapshot: ArcSwap<RegistrySnapshot>,
-    /// The revision up to which the snapshot reflects all CRDs.
+    /// The channel that publishes the store revision up to which the registry's current snapshot reflects all changes of CRDs.
     revision: watch::Sender<Revision>,
 }
 
-/// How long a request waits for the snapshot to show the newest CRDs.
+/// How long a request waits for the registry's snapshot of served resources to include the newest CRDs.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Registry {
@@ -129,7 +129,8 @@ impl Registry {
         self.snapshot.load().preferred(group, plural).cloned()
     }
 
-    /// Publishes a new snapshot. The caller must then end the watches of kinds that were removed or changed.
+    /// Replaces the registry's snapshot of the served API resources with `next`. The caller must then end the watches of kinds that were
+    /// removed or changed.
     pub fn replace(&self, next: RegistrySnapshot) {
         self.snapshot.store(Arc::new(next));
     }
@@ -154,7 +155,7 @@ impl Registry {
         self.settle(caches).await
     }
 
-    /// Waits until the snapshot reflects every CRD in the watch cache.
+    /// Waits until the registry's current snapshot of the served resources reflects every CRD in the watch cache.
     ///
     /// # Errors
     ///

@@ -36,7 +36,7 @@ pub(crate) struct ManagerOptions<'a> {
     pub subresource: &'a str,
     pub reset: &'a FieldSet,
     pub now: &'a str,
-    /// Converts the object to the versions that its managers wrote. `None` for a new object.
+    /// The converter of the object to the API versions in which its field managers wrote it. It is `None` for a new object.
     pub versions: Option<ManagerVersions<'a>>,
 }
 
@@ -83,7 +83,7 @@ impl Types {
     }
 
     /// Brings a client's object into its stored form: checks its types, prunes unknown fields and applies defaults. Returns the pruned
-    /// fields, and adds the empty ones to `empty`.
+    /// unknown fields. Fields that were dropped because they were empty lists or maps are added to `empty`.
     ///
     /// # Errors
     ///
@@ -175,8 +175,9 @@ impl Types {
         }
     }
 
-    /// Takes `list`, the JSON of an object's `managedFields`, and returns it as it is after the update from `live` to `new`. Returns `None`
-    /// if [`Self::track`] must compute the result instead.
+    /// Computes an object's `managedFields` after the update from `live` to `new`, by a fast path. `list` is the JSON of the
+    /// `managedFields` before the update, and the result is JSON too. Returns `None` if the fast path does not apply, in which case
+    /// [`Self::track`] must compute the result.
     pub fn track_updated<'l>(
         &self,
         author: &ManagerOptions<'_>,

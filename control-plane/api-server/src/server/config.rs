@@ -54,7 +54,7 @@ pub struct Config {
     pub audit: Option<AuditConfig>,
     /// The documents that are served to everybody, each with its URL path. They are the OpenID discovery documents.
     pub documents: Vec<(&'static str, Document)>,
-    /// Further paths with handlers of their own.
+    /// The extensions, which handle additional URL paths that the API server itself does not serve.
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,

@@ -1,5 +1,5 @@
-//! Compacts the store's history that is older than five minutes, as kube-apiserver does. The caches' parsed objects and their own history
-//! are dropped sooner.
+//! Compacts the store's history that is older than five minutes, as kube-apiserver does. At shorter intervals it also frees memory in the
+//! watch caches, by dropping their parsed copies of objects and their older changes.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/compact.go`.
 
@@ -15,8 +15,8 @@ use crate::storage::cache::Caches;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// How many times per compaction interval the parsed copies of cached objects are dropped, to free memory.
 const CLEARINGS: u32 = 10;
-/// How long the caches keep a change, as a number of the periods at which parsed objects are dropped (see `CLEARINGS`). The resulting time
-/// is longer than the interval between bookmarks, and longer than upstream's 75 s.
+/// How long the watch caches keep a change in their history, in units of `INTERVAL / CLEARINGS` (30 s). The resulting 90 s are longer than
+/// the interval between bookmarks, and longer than upstream's 75 s.
 const HISTORY_CLEARINGS: usize = 3;
 
 /// Compacts the history periodically until `stop` is cancelled. Several API servers may do so at once, because compacting twice is

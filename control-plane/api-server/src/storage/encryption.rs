@@ -1,9 +1,9 @@
 //! Encryption at rest: Secrets are encrypted in the store and are plaintext only in the caches.
 //!
 //! [`EncryptedStore`] sits between the API server and its store. It encrypts the values of the kinds in [`ENCRYPTED_PREFIXES`] when they
-//! are written and decrypts them when they are read. All other keys pass through. The data keys are themselves in the store, encrypted
-//! under the root key, which is a file on every master. So all masters have the same data keys at the same revision, and a change of keys
-//! is one transaction. Knows nothing of requests.
+//! are written and decrypts them when they are read. The values of all other keys pass through unchanged. The data keys, which encrypt the
+//! values, are themselves in the store, encrypted under the root key, which is a file on every master. So all masters have the same data
+//! keys at the same revision, and a change of the data keys is one transaction. This module does not depend on API requests.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value`.
 

@@ -18,7 +18,7 @@ use crate::storage::store::{
     Txn, TxnResult, WatchBatch,
 };
 
-/// The state of a key from one revision on. It has no entry after a delete.
+/// The state of a key from one revision until its next change. `entry` is `None` if the key was deleted at that revision.
 #[derive(Clone)]
 struct Version {
     revision: Revision,

@@ -13,8 +13,8 @@ use crate::storage::store::Revision;
 
 pub(crate) use keys::Keys;
 
-/// The maximum size in bytes of a change to which the feed, the task that distributes store changes to watchers, applies the watchers'
-/// selectors. The feed serves all kinds, so it must not scan a large object once for each of thousands of watchers.
+/// The size in bytes up to which a changed object is matched against the watchers' selectors by the feed, the one task that distributes
+/// store changes to all watchers. The feed serves all kinds, so it must not scan a large object once for each of thousands of watchers.
 const FEED_SELECTS_BYTES: usize = 64 << 10;
 
 /// The subset of a kind's objects that a request covers, and the revision at which it reads them.
@@ -132,15 +132,19 @@ impl Scope {
         }
     }
 
-    /// Returns whether a watcher of this scope must be woken for `event`. It is always true for a large change if the scope has selectors,
-    /// because the watcher then applies the selectors itself.
+    /// Returns whether a watcher of this scope must be woken for `event`. If the scope has selectors and the changed object is large, it
+    /// returns true without evaluating them. The watcher then evaluates them itself, so that the task that feeds all watchers does not have
+    /// to.
     pub fn may_see(&self, event: &CacheEvent) -> bool {
         let is_costly = !self.is_unfiltered() && event.weight() > FEED_SELECTS_BYTES;
         is_costly || self.change(event).is_some()
     }
 
-    /// Returns the narrowest key of the watcher index that covers the whole scope: a node, an object, a namespace, or everything. A change
-    /// is offered only to the watchers that are indexed under one of its keys.
+    /// Returns the key under which a watcher of this scope is indexed. It is the narrowest key that covers the whole scope: a node, an
+    /// object, a namespace, or everything.
+    ///
+    /// A change to an object is offered only to the watchers that are indexed under the object itself, its node, its namespace, or
+    /// everything.
     pub fn interest(&self) -> Interest {
         if let Some(node) = self.selection.node() {
             return Interest::Node(node.into());

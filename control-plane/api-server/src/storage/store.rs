@@ -95,7 +95,8 @@ pub struct Txn {
     pub compares: Vec<Compare>,
     pub then: Vec<Op>,
     pub otherwise: Vec<Op>,
-    /// An opaque condition of leadership that the store checks as part of the write.
+    /// An opaque token that identifies the writer's leadership. If it is set, the store rejects the transaction once another process has
+    /// become the leader.
     pub fence: Option<Bytes>,
 }
 
@@ -219,8 +220,8 @@ pub trait Store: Send + Sync + 'static {
     /// Grants a lease of `ttl_seconds` that is never renewed. Its keys are deleted when it expires.
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError>;
 
-    /// Saves the root encryption keys that are currently in the key file, if this store's backups include the root keys. It is called
-    /// before anything is encrypted with those keys. The default implementation does nothing.
+    /// Copies the root encryption keys from the key file into the store, so that the store's backups contain them. It is called before
+    /// anything is encrypted with those keys. The default implementation, for a store whose backups do not include the keys, does nothing.
     async fn keep_root_keys(&self) -> Result<(), StoreError> {
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::server::{Server, start};
 const NEW: &str = "/apis/example.com/v2/namespaces/default/crates";
 const OLD: &str = "/apis/example.com/v1/namespaces/default/crates";
 
-/// The name of the numeric field in each version.
+/// For each API version of the test's custom resource, the name that its numeric field has in that version.
 const NAMES: [(&str, &str); 2] = [("example.com/v1", "size"), ("example.com/v2", "amount")];
 
 fn field(version: &str) -> &'static str {
@@ -81,7 +81,7 @@ async fn create(server: &Server, path: &str, name: &str, number: u8) -> Value {
 }
 
 #[tokio::test]
-async fn every_version_reads_and_writes_the_same_objects() {
+async fn custom_resources_written_in_one_version_are_readable_in_another_through_the_webhook() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     for number in 0..5 {

@@ -198,7 +198,7 @@ async fn each_crd_version_serves_only_the_fields_of_its_own_schema() {
 }
 
 #[tokio::test]
-async fn a_changed_crd_applies_to_stored_objects() {
+async fn changed_crd_schema_prunes_and_defaults_existing_objects_when_they_are_read() {
     let server = start().await;
     let mut crd = define(&server, &gadgets()).await;
     server
@@ -221,7 +221,7 @@ async fn a_changed_crd_applies_to_stored_objects() {
 }
 
 #[tokio::test]
-async fn every_server_serves_a_new_crd_and_one_finalizes_its_deletion() {
+async fn all_api_servers_serve_a_new_crd_at_once_and_drop_it_only_after_its_objects_are_deleted() {
     let store = MemoryStore::default();
     let mut servers = Vec::new();
     for _ in 0..3 {
@@ -496,7 +496,7 @@ async fn a_watch_sees_the_deletion_of_a_deleted_crds_objects_before_it_ends() {
 }
 
 #[tokio::test]
-async fn updates_of_custom_resources_do_not_delay_a_crd_deletion_left_by_a_failed_server() {
+async fn crd_deletion_begun_by_a_failed_server_finishes_although_its_objects_keep_being_updated() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let created = server.post(GADGETS, &gadget("a", json!({}))).await;

@@ -45,7 +45,7 @@ struct Object {
 
 /// The model's objects by namespace and name.
 type State = BTreeMap<(String, String), Object>;
-/// A watch event: its type, and the object's namespace, name and write number.
+/// A watch event: its type, the object's namespace and name, and the unique number of the write that produced this state of the object.
 type Event = (&'static str, String, String, u64);
 type Test = fn(&str) -> bool;
 
@@ -61,7 +61,7 @@ const LABEL_SELECTORS: [(&str, Test); 8] = [
     ("x notin (1,30)", |x| x != "1" && x != "30"),
 ];
 
-/// The subset of the kind that a list or watch requests.
+/// The objects that a list or watch asks for, selected by namespace, labels, fields or name.
 #[derive(Clone, Debug)]
 struct Part {
     /// The namespace, or empty for all namespaces.
@@ -125,7 +125,8 @@ impl Part {
         self.labels == 0 && self.fields == 0
     }
 
-    /// Returns the objects of `state` that belong to this subset, in key order.
+    /// Returns the namespace, name and write number of each object in `state` that belongs to this subset of the test's objects, in key
+    /// order. The write number identifies the write that produced the object's current state.
     fn shown(&self, state: &State) -> Vec<(String, String, u64)> {
         let of_part = state.iter().filter(|((namespace, name), object)| {
             self.contains((namespace.as_str(), name.as_str()), object)

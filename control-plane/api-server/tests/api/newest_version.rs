@@ -57,7 +57,7 @@ async fn unsafe_delete_is_allowed_only_for_an_unreadable_object() {
 }
 
 #[tokio::test]
-async fn only_a_watch_that_begins_with_a_list_is_compressed() {
+async fn watch_response_is_compressed_only_if_it_begins_with_initial_events() {
     let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
     let list = "&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     for (query, coding, expected) in [
@@ -85,7 +85,7 @@ async fn field_of_a_disabled_feature_is_dropped_without_an_error() {
 }
 
 #[tokio::test]
-async fn object_with_a_status_from_a_later_kubernetes_version_can_be_patched_strictly() {
+async fn strict_patch_succeeds_on_an_object_stored_with_a_field_of_a_later_kubernetes_version() {
     const NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
     let store = MemoryStore::default();
     let later = start_at(KubernetesVersion::V1_37, &store).await;

@@ -228,7 +228,7 @@ async fn storage_class_names(version: KubernetesVersion) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_table_marks_only_the_effective_default_storage_class() {
+async fn table_of_storage_classes_marks_only_the_newest_of_several_default_classes_as_default() {
     let names = storage_class_names(KubernetesVersion::V1_37).await;
     assert_eq!(names, ["a (default)", "b", "c"]);
 }

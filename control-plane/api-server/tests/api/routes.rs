@@ -35,7 +35,7 @@ fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_kind_is_served_at_its_own_paths_only() {
+async fn each_kind_is_served_at_its_correct_url_paths_and_at_no_others() {
     let server = start().await;
     let ask = async |verb: Verb, path: &str| {
         let outcome = server.raw(verb, path, "application/json", "{}".into());

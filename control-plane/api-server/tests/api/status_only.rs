@@ -54,8 +54,9 @@ async fn with_status<K: Kind>(
     stored
 }
 
-/// Sets the status field `count` on three objects, and asserts that they are all stored alike. The first update includes the spec, the
-/// second leaves it out, and the third leaves it out while an admission policy reads it.
+/// Sets the status field named `count` on three objects through `/status`, and asserts that the three results are equal. The request for
+/// the first object includes the spec, and the requests for the other two leave it out. For the third, an admission policy that reads the
+/// spec is in effect.
 async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
     let status = json!({count: 2});
     let whole = with_status::<K>(cluster, "whole", &spec, &status).await;

@@ -1,4 +1,5 @@
-//! Tests that stored data survives readers and writers that handle only a part of an object.
+//! Tests that no stored data is lost by operations that read or write only a part of an object, such as a binding, an eviction or a status
+//! update.
 
 use api_client::{Client, Informers, ObjectKey, User, Verb};
 use k8s_openapi::api::core::v1::ConfigMap;

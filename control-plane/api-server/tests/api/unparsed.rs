@@ -128,7 +128,7 @@ async fn life(cluster: &Cluster, writes: &[Write]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn writes_of_a_custom_resource_are_the_same_whether_or_not_it_is_parsed_whole() {
+async fn custom_resource_writes_give_the_same_results_with_full_and_with_partial_parsing() {
     let mut runner = TestRunner::deterministic();
     let lives: Vec<_> = (0..60)
         .map(|_| writes().new_tree(&mut runner).expect("writes").current())

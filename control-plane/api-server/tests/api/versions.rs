@@ -21,7 +21,7 @@ const NAMES: [[&str; 4]; 3] = [
     ["server", "amount", "port", "anchor"],
     ["size", "host", "port", "anchor"],
 ];
-/// The index of the field that no test step changes.
+/// The index in `NAMES` of the test resource's field `anchor`, which no step of the test changes.
 const ANCHOR: usize = 3;
 const SEEDS: u64 = 6;
 const STEPS: usize = 30;
@@ -210,7 +210,7 @@ async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng)
 }
 
 #[tokio::test]
-async fn crd_writes_have_the_same_effect_in_every_version_and_are_stored_in_the_storage_version() {
+async fn custom_resource_writes_act_alike_in_every_version_and_are_stored_in_the_storage_version() {
     let (server, webhook) = (start().await, converter().await);
     let other = start_over(server.store.clone(), |_| Vec::new()).await;
     define_links(&server, &webhook).await;

@@ -110,7 +110,7 @@ async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
 }
 
 #[tokio::test]
-async fn a_mutating_webhook_can_change_a_scale() {
+async fn a_mutating_webhook_can_change_the_replica_count_in_a_write_to_the_scale_subresource() {
     let cluster = Cluster::start().await;
     let most = json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]);
     let server = HookServer::start(move |_| patched(&most)).await;

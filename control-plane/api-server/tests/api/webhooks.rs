@@ -81,7 +81,7 @@ async fn a_validating_webhook_can_deny_a_write() {
 }
 
 #[tokio::test]
-async fn a_webhook_can_deny_deletes_until_the_object_is_fixed() {
+async fn a_webhook_can_deny_a_delete_based_on_the_old_object_and_allow_it_after_an_update() {
     let (cluster, server) = (Cluster::start().await, strict_about_maps().await);
     cluster
         .post(MAPS, &map("a", json!({"k": "disallow"})))

@@ -22,7 +22,8 @@ pub struct AuthenticationOptions {
 }
 
 impl AuthenticationOptions {
-    /// Reloads the files, fetches the issuers' keys, and reports what fails. Never returns.
+    /// Keeps authentication up to date: reloads the authentication configuration and the token file, and fetches the keys of the OIDC
+    /// issuers. Failures are reported to `health`. Never returns.
     pub async fn maintain(&self, health: &Health) {
         tokio::join!(
             self.configuration.watch(health, "authentication-config"),

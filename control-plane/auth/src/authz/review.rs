@@ -52,8 +52,8 @@ fn omit_empty(value: &mut Value) {
     }
 }
 
-/// Converts a label selector to review requirements. Terms that cannot be parsed or expressed are omitted, so the review asks for more
-/// access than the request needs.
+/// Converts a label selector to the selector requirements of a SubjectAccessReview. Terms that cannot be parsed, or that a review cannot
+/// express, are omitted. The review then asks for more access than the request needs.
 fn labels(text: &str) -> Vec<Value> {
     let selector = LabelSelector::parse(text);
     let requirements = selector

@@ -1,7 +1,7 @@
-//! The RBAC authorizer: decisions from an index of roles and bindings.
+//! The RBAC authorizer, which makes its decisions from an index of roles and bindings.
 //!
-//! Each decision first applies the changes that the index has not seen. A change costs as much as the object that changed,
-//! however many others exist, because tenants write these objects.
+//! Each decision first updates the index with the changes that it has not seen yet. The cost of such an update depends only on the size of
+//! the changed object, and not on the number of other objects. This matters because tenants can write these objects.
 //!
 //! Upstream: `pkg/registry/rbac/validation`.
 
@@ -64,8 +64,8 @@ impl Rbac {
         }
     }
 
-    /// Brings the index up to date with the caches and returns it. Rules are evaluated after the lock is released, because they can be
-    /// long.
+    /// Updates the RBAC index from the watch caches, and returns it under a read lock. Callers evaluate a role's rules only after they
+    /// release the lock, because the list of rules can be long.
     fn current(&self) -> RwLockReadGuard<'_, State> {
         let newest = || (self.changes.each_ref()).map(|at| Some(at.load(Ordering::Acquire)));
         let state = self.state.read();

@@ -121,7 +121,8 @@ impl PolicyRule {
         ]
     }
 
-    /// Returns upper bounds on the number of [`Self::atoms`] and on their total size in bytes.
+    /// Returns upper bounds on the number of rules that [`Self::atoms`] splits this rule into, and on their total size in bytes. Each of
+    /// those rules grants a single permission.
     fn atoms_size(&self) -> (usize, usize) {
         let count = self
             .lists()
@@ -215,8 +216,8 @@ pub fn quoted_list(values: &[String]) -> String {
     )
 }
 
-/// Returns whether the rules are small enough to check that `held` covers `wanted`. The work is the product of the lengths of a rule's
-/// lists, and a namespace's admin controls both sides.
+/// Returns whether the rules are small enough that checking whether `held` covers `wanted` is affordable. The work of that check grows with
+/// the product of the lengths of a rule's lists. It must be limited, because the admin of a namespace can write both `held` and `wanted`.
 fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
     let (counts, bytes): (Vec<_>, Vec<_>) = wanted.iter().map(PolicyRule::atoms_size).unzip();
     let [count, bytes] = [counts, bytes].map(|all| all.into_iter().fold(0, usize::saturating_add));
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_permissions_are_listed() {
+    fn permissions_that_are_requested_but_not_held_are_listed_as_missing() {
         let held =
             rules(json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]}]));
         let check = |wanted: serde_json::Value, expect: &[&str]| {
@@ -376,7 +377,8 @@ mod tests {
         }
     }
 
-    /// Coverage must imply authorization. Otherwise a user could grant more permissions than the user holds.
+    /// Checks that if one RBAC rule covers another, as the privilege escalation check determines, it also authorizes every request that the
+    /// other rule authorizes. Otherwise a user could grant more permissions than the user holds.
     #[test]
     fn if_one_rule_covers_another_it_allows_every_request_that_the_other_allows() {
         let resources = [

@@ -72,7 +72,8 @@ impl LegacyToken<'_> {
 #[derive(Default)]
 pub(super) struct UsageTracker {
     client: OnceLock<Client>,
-    /// The current day and the Secrets already labelled on it, so that a busy token is not recorded again before the cache shows the label.
+    /// The current date, and the token Secrets that have already been labelled as used on that date. This prevents a frequently used token
+    /// from being recorded again before the new label appears in the cache.
     recorded: Mutex<(String, HashSet<String>)>,
 }
 
@@ -83,7 +84,9 @@ impl ServiceAccountTokens {
         let _ = self.0.usage.client.set(client);
     }
 
-    /// Like `authenticate`, for legacy tokens, which are valid only for the API server's own audiences.
+    /// Authenticates a legacy service account token, as `authenticate` does for other tokens. Returns the user and the audiences in
+    /// `target` for which the token is valid, which can only be the API server's own audiences. Returns `None` if the token is not a legacy
+    /// token.
     pub(super) fn authenticate_legacy(
         &self,
         token: &str,

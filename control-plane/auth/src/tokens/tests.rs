@@ -50,7 +50,7 @@ async fn issue(tokens: &ServiceAccountTokens, spec: Value) -> Result<String, Str
 }
 
 #[tokio::test]
-async fn a_bound_token_is_valid_while_its_objects_exist() {
+async fn bound_service_account_token_is_valid_while_the_objects_that_it_is_bound_to_exist() {
     let (objects, tokens) = tokens();
     let spec = json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "p"}});
     let token = issue(&tokens, spec).await.expect("issued");
@@ -88,7 +88,7 @@ async fn a_bound_token_is_valid_while_its_objects_exist() {
 }
 
 #[tokio::test]
-async fn signature_and_audience_are_checked() {
+async fn token_with_a_foreign_signature_or_the_wrong_audience_is_rejected() {
     let (_, tokens) = tokens();
     let token = issue(&tokens, json!({"audiences": ["vault"]}))
         .await

@@ -20,7 +20,8 @@ pub(super) fn type_of<'s>(value: &Value<'static>) -> Type<'s> {
 }
 
 impl<'s> Checker<'_, 's, '_, '_> {
-    /// Checks the literals in a type-checked expression. Within `format`, lists may have items of mixed types.
+    /// Checks the literals in a type-checked expression, for example that the items of a list literal all have the same type. `mixed` lifts
+    /// that rule. It is set inside calls of the CEL function `format`.
     pub(super) fn check_literals(&mut self, expression: &Expression, mixed: bool) {
         match &expression.kind {
             Kind::Missing | Kind::Literal(_) | Kind::Name(_) => {}
@@ -84,7 +85,8 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// Reports the elements whose type differs from that of the first. With `once`, as for lists, only the first mismatch is reported.
+    /// Reports an error for each element of a list or map literal whose type differs from that of the first element. Each element is given
+    /// as its expression id and whether it is optional (`?item`). With `once`, which is set for lists, only the first mismatch is reported.
     fn check_same(&mut self, elements: Vec<(Id, bool)>, once: bool) {
         let mut first: Option<Type<'s>> = None;
         for (id, optional) in elements {

@@ -86,7 +86,8 @@ impl Call<'_, '_, '_> {
         }
     }
 
-    /// Returns the size of the result if it is a part of a URL, which is no longer than the URL.
+    /// Returns the estimated size of the call's result if the call extracts a part of a URL, and `None` otherwise. Such a part is at most
+    /// as long as the URL.
     fn part_of_url(&self) -> Option<Range> {
         let is_part = self.overload.is_member
             && matches!(self.first_type(), Type::Library(LibraryType::Url))
@@ -97,7 +98,8 @@ impl Call<'_, '_, '_> {
         })
     }
 
-    /// Estimates a conversion. Between strings and bytes the result's size is known, because a character has one to four bytes.
+    /// Estimates the cost of a CEL type conversion and the size of its result. The size is estimated only for conversions between strings
+    /// and bytes, where it follows from a character having one to four bytes.
     fn convert(&self) -> Estimate {
         let size = self.size(0);
         let converted = match (self.function.cost_rule, self.first_type()) {
@@ -142,7 +144,8 @@ impl Call<'_, '_, '_> {
         }
     }
 
-    /// Estimates `==` between two values of one of Kubernetes' library types. Upstream has no such rule for `!=`.
+    /// Estimates the cost of `==` between two values of the same type from Kubernetes' CEL libraries, such as two URLs. Returns `None` for
+    /// any other call. That includes `!=`, for which upstream has no such cost rule.
     fn library_equality(&self) -> Option<Range> {
         let ("_==_", [Type::Library(left), Type::Library(right)]) =
             (self.function.name, self.types)
@@ -295,7 +298,8 @@ pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
     }
 }
 
-/// Records the schema path of the result of an index call (`list[0]`, `map['a']`), or the element sizes of concatenated lists.
+/// Adds to `known`, the cost estimator's information about the result of the call `name`. For an index operation (`list[0]`, `map['a']`),
+/// it records the result's path in the schema. For a concatenation of lists, it records the sizes of the result's elements.
 pub(super) fn locate_result(
     name: &str,
     arguments: &[NodeEstimate],

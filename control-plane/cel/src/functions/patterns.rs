@@ -30,7 +30,8 @@ pub(super) const ROWS: &[Row] = &[
 
 /// The maximum compiled size of one pattern. An expression may contain many patterns.
 const MAX_SIZE: usize = 100_000;
-/// The compiled size up to which a pattern counts as small, as most patterns do.
+/// The compiled size up to which a regular expression counts as small, as most do. A search with a small expression is charged fewer
+/// evaluation steps for each byte of the text.
 const SMALL_SIZE: usize = 1_000;
 /// The number of evaluation steps that are charged for compiling a regular expression, per unit of its compiled size.
 pub(crate) const STEPS_PER_SIZE: usize = 16;

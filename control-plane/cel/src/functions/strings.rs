@@ -200,7 +200,8 @@ pub(super) fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> 
     })
 }
 
-/// `lastIndexOf`: the last position at or before `from`.
+/// Implements CEL's `lastIndexOf`. Returns the character index of the last occurrence of `part` in `text` that begins at or before `from`,
+/// or -1 if there is none.
 pub(super) fn last_index_of(text: &str, part: &str, from: Option<i64>) -> Result<i64, Error> {
     let length = characters(text) as i64;
     if part.is_empty() {

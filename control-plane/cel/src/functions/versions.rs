@@ -1,4 +1,4 @@
-//! Semantic versions, with the same errors as the library with which upstream parses them.
+//! The CEL functions for semantic versions. Their errors are the same as those of the Go library with which upstream parses versions.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -11,14 +11,15 @@ use crate::functions::{
 use crate::regexp::Regexp;
 use crate::value::{Key, OwnedMap, Value};
 
-/// The step limit for compiling all patterns of one expression, where a limit applies. It corresponds to about 60,000 states.
+/// The maximum cost, in evaluation steps, of compiling all constant regular expressions of one CEL expression. It applies only to
+/// expressions whose regular expressions are limited, and corresponds to about 60,000 automaton states.
 const PATTERN_STEPS_LIMIT: usize = 1_000_000;
-/// The number of states of a regular expression that cost one evaluation step for each byte of input. The cost grows with the states
-/// because a match may keep many of them active for each byte.
+/// The number of automaton states of a regular expression that are charged as one evaluation step per byte of input. The cost grows with
+/// the number of states, because matching may keep many of them active for each byte.
 const STATES_PER_STEP: usize = 16;
 
-/// Whether an expression's constant regular expressions are limited. If they are, the cost of compiling them has a shared limit, and each
-/// match is charged by the size of its regular expression.
+/// Whether cost limits apply to the constant regular expressions in a CEL expression. If they do, one limit covers the cost of compiling
+/// all of them, and the cost of each match depends on the size of its regular expression.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Patterns {
     Unlimited,

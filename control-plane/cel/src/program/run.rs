@@ -233,8 +233,8 @@ impl<'v> Interpreter<'_, 'v> {
     }
 }
 
-/// Classifies the result of a condition. The inner error may be overridden by another term, but the outer one, an exceeded cost limit, is
-/// fatal.
+/// Converts the result of evaluating a CEL condition to a boolean. The inner error is an ordinary evaluation error, which the caller may
+/// ignore if another operand decides the result. The outer error is an exceeded cost limit, which ends the whole evaluation.
 pub(super) fn condition(result: EvalResult<'_>) -> Result<Result<bool, Error>, Error> {
     match result {
         Ok(Value::Bool(value)) => Ok(Ok(value)),

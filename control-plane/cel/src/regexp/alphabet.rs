@@ -14,7 +14,8 @@ use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Re
 const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
 /// The first code point after the UTF-16 surrogate range.
 const AFTER_SURROGATES: u32 = 0xE000;
-/// The number of non-ASCII ranges that a class must have for shrinking the alphabet to be worthwhile.
+/// The number of non-ASCII ranges that a character class in a regular expression must have for an optimization to be worthwhile. The
+/// optimization replaces each group of characters that the expression cannot distinguish by one representative.
 const MANY_RANGES: usize = 8;
 /// The maximum number of distinct non-ASCII characters and character classes in an expression for which a reduced alphabet is built. The
 /// work of building it grows with their number times the number of their ranges.
@@ -33,7 +34,9 @@ pub(super) struct Alphabet {
 }
 
 impl Alphabet {
-    /// Builds the reduced alphabet of an expression. Returns `None` if the expression is small enough without one.
+    /// Builds a reduced alphabet for a regular expression, in which each group of characters that the expression treats alike is replaced
+    /// by one character. Returns `None` if the expression has no large character class, so that it needs no such alphabet, or if it has
+    /// more than `MAX_SETS` distinct non-ASCII characters and classes.
     pub(super) fn of(expression: &Hir) -> Option<Alphabet> {
         let mut sets = BTreeSet::new();
         collect(expression, &mut sets);

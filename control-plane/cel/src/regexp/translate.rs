@@ -32,7 +32,7 @@ struct Translator<'p> {
     /// The preceding element, which determines whether a repetition may follow: nothing, something repeatable, or a repetition with its
     /// text.
     last: Last<'p>,
-    /// The named classes that are already known to exist.
+    /// The names of the character classes that the pattern has used so far and that were found to exist, so that each is checked only once.
     known: HashSet<&'p str>,
     /// Whether the case-insensitive flag `i` has occurred in the regular expression so far.
     ignores_case: bool,

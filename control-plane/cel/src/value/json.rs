@@ -119,7 +119,8 @@ impl Value<'_> {
 }
 
 impl Value<'_> {
-    /// Checks that each message in a mutation's result has the type name that belongs to its field, as in `Object{spec: Object.spec{…}}`.
+    /// Checks the type names of the object literals (CEL messages) in the result of a mutation expression. Each name must be the path of
+    /// the field that holds the literal, as in `Object{spec: Object.spec{…}}`.
     pub fn check_message_names(&self) -> Result<(), String> {
         let (mut wrong, mut tracker) = (Vec::new(), CostTracker::new(u64::MAX));
         match self {

@@ -1,4 +1,5 @@
-//! Map and object values: JSON objects that are converted field by field, or maps that an expression built.
+//! CEL values that are maps or objects. Such a value is either a JSON object, whose fields are converted to CEL values one by one, or a map
+//! that an expression has built.
 
 use std::fmt;
 use std::ops::Deref;
@@ -111,7 +112,8 @@ impl<'v> Map<'v> {
         }))
     }
 
-    /// Implements the operator `in`, which ignores the map's default value.
+    /// Returns whether the map has an entry for `key`, as CEL's operator `in` does. A map may have a default value that lookups of missing
+    /// keys return, but such keys still count as absent here.
     pub(crate) fn contains(&self, key: &Value<'_>) -> Result<bool, Error> {
         match self {
             Map::Json(..) => Ok(self.get(key)?.is_some()),

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timestamps_keep_their_offset() {
+    fn timestamp_is_formatted_with_the_same_utc_offset_that_it_was_parsed_with() {
         for text in [
             "2026-01-02T03:04:05Z",
             "2026-01-02T03:04:05.678+02:00",

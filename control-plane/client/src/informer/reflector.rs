@@ -18,7 +18,8 @@ use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
 use crate::backend::{Backend, RawEvent};
 use crate::client::Kind;
 
-/// The interval at which unused parsed objects expire. An object stays parsed for between one and two intervals.
+/// The interval at which an informer drops the parsed copies of objects that have not been used. An unused object stays parsed for between
+/// one and two intervals.
 const EXPIRY: Duration = Duration::from_secs(10);
 /// The number of events after which the informer yields to other tasks. It is large, so that an informer does not fall behind the writers
 /// that cause its work.

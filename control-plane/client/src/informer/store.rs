@@ -61,7 +61,7 @@ pub(super) struct Entry {
     pub metadata: Arc<PartialMetadata>,
     /// The object's JSON, which shares the watch cache's buffer.
     pub json: Bytes,
-    /// The parsed object, for kinds that stay parsed.
+    /// The object in parsed form, if the informer keeps the objects of this kind parsed permanently. Otherwise `None`.
     pub parsed: Option<AnyArc>,
     pub summary: OnceLock<AnyArc>,
 }

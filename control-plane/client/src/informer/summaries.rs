@@ -1,4 +1,5 @@
-//! Summaries: the facts that a frequent reader needs about each object, kept beside its bytes so that reading parses nothing.
+//! Summaries of an informer's objects. A summary holds the few fields of an object that some code reads often. It is stored next to the
+//! object's JSON, so that reading those fields needs no parsing.
 
 use std::sync::Arc;
 

@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use super::annotation;
 use crate::ObjectKey;
 
-/// The driver that every node has built in.
+/// The name of the driver for local volumes, which is built into every node agent.
 pub const DRIVER: &str = "local.xebec.io";
-/// The label by which a volume names its node.
+/// The node label that a local volume's node affinity uses to select the volume's node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// A Node annotation with the number of bytes that are available for new volumes.
 pub const CAPACITY: &str = "local.xebec.io/room";

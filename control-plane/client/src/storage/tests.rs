@@ -123,7 +123,7 @@ fn a_free_volume_must_be_available_and_match_the_claims_selector() {
 }
 
 #[test]
-fn a_volume_reserved_for_the_claim_takes_precedence() {
+fn a_volume_whose_claim_ref_names_the_claim_is_chosen_before_a_free_volume() {
     let kept = |name, reference: Value| volume(name, json!({"spec": {"claimRef": reference}}));
     let free = || volume("free", json!({"spec": {"capacity": {"storage": "5Gi"}}}));
     let check = |volumes: &[PersistentVolume], expect: &str| {
@@ -181,7 +181,7 @@ fn binding_sets_bound_by_controller_only_if_no_user_reserved_the_volume() {
 }
 
 #[test]
-fn the_beta_annotation_names_the_storage_class() {
+fn the_beta_storage_class_annotation_takes_precedence_over_the_claims_field() {
     let mut claim = claim(json!({"storageClassName": "new"}));
     assert_eq!(claim_class(&claim), Some("new"));
     let annotations = [(BETA_STORAGE_CLASS.to_owned(), "old".to_owned())];

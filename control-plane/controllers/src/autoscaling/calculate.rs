@@ -280,7 +280,8 @@ fn utilization(
     })
 }
 
-/// Returns each pod's request for a resource, or the request of one named container in each pod.
+/// Returns how much of `resource` each pod requests, keyed by pod name. If `container` is not empty, only the request of the container with
+/// that name counts.
 fn requests<'a>(
     pods: &'a [Arc<Pod>],
     container: &str,

@@ -48,7 +48,7 @@ fn calculator(pods: &[Arc<Pod>], replicas: i32) -> ReplicaCalculator<'_> {
 }
 
 #[test]
-fn replicas_follow_the_utilization_of_requests() {
+fn desired_replicas_are_computed_from_resource_usage_as_a_percentage_of_requests() {
     // Pods, measured millicores of the first of them, target in percent; replicas, percent measured.
     for (pods, values, target, expect) in [
         (&["ready"; 3][..], &[300, 500, 700][..], 30, (5, 50)),
@@ -95,7 +95,7 @@ fn replicas_follow_the_utilization_of_requests() {
 }
 
 #[test]
-fn replicas_follow_an_average_value_target() {
+fn desired_replicas_scale_with_the_ratio_of_the_average_pod_metric_to_its_target() {
     for (pods, values, target, expect) in [
         (
             &["ready"; 3][..],
@@ -120,7 +120,7 @@ fn replicas_follow_an_average_value_target() {
 }
 
 #[test]
-fn desired_replicas_scale_with_the_ratio_of_a_metric_to_its_value_or_average_value_target() {
+fn desired_replicas_scale_with_the_metric_for_both_value_and_average_value_targets() {
     let pods: Vec<_> = ["ready", "ready", "unready"]
         .iter()
         .enumerate()
@@ -152,7 +152,7 @@ fn desired_replicas_scale_with_the_ratio_of_a_metric_to_its_value_or_average_val
 }
 
 #[test]
-fn errors_name_the_missing_pods_metrics_or_requests() {
+fn replica_calculation_errors_say_whether_pods_or_metrics_or_resource_requests_are_missing() {
     let ready = [pod(0, "ready")];
     let mut asks_for_nothing = (*ready[0]).clone();
     if let Some(spec) = &mut asks_for_nothing.spec {

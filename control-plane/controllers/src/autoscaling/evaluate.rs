@@ -25,7 +25,7 @@ pub(super) struct Proposal {
 /// The reason why a metric could not be evaluated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// The reason for the condition and the event.
+    /// The reason that is reported in the autoscaler's `ScalingActive` condition and in the Event, such as `InvalidMetricSourceType`.
     pub(super) reason: &'static str,
     pub(super) why: String,
     /// The message that the reconciliation reports for this failure.

@@ -18,7 +18,8 @@ pub(super) struct History {
     removed: Vec<Event>,
 }
 
-/// The bounds within which an autoscaler works.
+/// The limits on an autoscaler's decisions: its minimum and maximum number of replicas, its scaling `behavior`, and its stabilization
+/// window.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds<'a> {
     pub(super) min: i32,
@@ -42,8 +43,9 @@ pub(super) struct NormalizedReplicas {
 }
 
 impl NormalizedReplicas {
-    /// Builds the result from the replica count after each of three steps: as `recommended`, after stabilization, and after the limits. The
-    /// last two each come with the condition reason that applies if that step changed the count.
+    /// Builds the result from three replica counts: the count that the metrics `recommended`, the count after stabilization (`stable`), and
+    /// the count after the scaling limits (`replicas`). `held_back` is the condition reason that applies if stabilization changed the
+    /// count, and `why` is the reason that applies if the limits changed it.
     fn new(
         recommended: i32,
         (stable, held_back): (i32, ConditionReason),

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::support::Meta;
 
-/// The selector of each autoscaler's target.
+/// The label selector for the pods of each HorizontalPodAutoscaler's scale target, keyed by the autoscaler.
 #[derive(Default)]
 pub(super) struct Selectors {
     by_scaler: HashMap<ObjectKey, LabelSelector>,

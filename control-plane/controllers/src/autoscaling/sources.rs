@@ -218,7 +218,8 @@ impl Sources<'_> {
     }
 }
 
-/// Returns the containers' total usage of a resource in thousandths, or `None` if one of them was not measured.
+/// Returns the total usage of `resource` in thousandths of its unit, for the container named `container`, or for all containers if that
+/// name is empty. Returns `None` if no container matches, or if one of them was not measured.
 fn used(containers: &[Container], resource: &str, container: &str) -> Option<i64> {
     let mut meant = containers
         .iter()
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_in_gos_format_are_parsed() {
+    fn durations_in_the_syntax_of_the_go_language_are_parsed() {
         for (text, expect) in [
             ("15s", Some(15_000)),
             ("1m15.5s", Some(75_500)),

@@ -115,7 +115,8 @@ impl Report {
         }
     }
 
-    /// Continues from the object that the API returned for a write of [`Self::object`], so that the final write does not conflict with it.
+    /// Replaces the report's copy of the autoscaler with `written`, the API's response to an intermediate write of [`Self::object`]. The
+    /// final status write then has the current resourceVersion, and does not conflict with that write.
     pub(super) fn continue_from(&mut self, written: HorizontalPodAutoscaler) {
         self.scaler = Arc::new(written);
     }

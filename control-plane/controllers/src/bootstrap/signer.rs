@@ -67,7 +67,8 @@ impl Controller for Signer {
     }
 }
 
-/// Returns the ConfigMap with up-to-date signatures, or `None` if it already has them or has nothing to sign.
+/// Returns a copy of the `cluster-info` ConfigMap `map` with one signature for each valid bootstrap token in `secrets`. Returns `None` if
+/// its signatures are already up to date, or if it has no kubeconfig to sign.
 fn signed<'a>(
     map: &ConfigMap,
     secrets: impl Iterator<Item = &'a Secret>,
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_those_that_kubeadm_expects() {
+    fn cluster_info_signatures_match_those_that_kubeadm_expects() {
         let check = |content: &str, expect: &str| {
             let signature = detached_signature(content, "joshua", "my voice is my passcode");
             assert_eq!(
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_added_and_removed_with_their_tokens() {
+    fn cluster_info_gains_and_loses_a_signature_when_its_bootstrap_token_is_added_or_removed() {
         let now = Timestamp::from_second(1000).expect("a time");
         let secrets = [token("abcdef", |_| {})];
         let first = map(json!({"kubeconfig": "x", "other": "kept", "jws-kubeconfig-gone00": "y"}));

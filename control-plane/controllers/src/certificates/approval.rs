@@ -45,7 +45,8 @@ const NODE: (&str, &str) = (
 const SERVING: &str = "Auto approving kubelet serving certificate for the node's own addresses.";
 /// The group of all bootstrap tokens.
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
-/// The interval at which a request for a reserved node name is retried.
+/// The interval at which a certificate request is checked again while its node name is reserved for another machine, which has got a
+/// certificate but has not registered yet.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
 /// The user as which the approvers read other objects. It is the identity of upstream's informers, which may list everything, whereas the
 /// approvers' own roles cover only certificate signing requests.
@@ -225,8 +226,9 @@ impl Approval {
         self.approve(&request, SERVING).await
     }
 
-    /// Reviews a serving certificate request. Returns the requesting Node and the names to omit from its certificate, or an error if the
-    /// request has to wait.
+    /// Reviews a node's request for a serving certificate. Returns the requesting Node, and the requested names that are left out of the
+    /// certificate because they belong to others. Returns an error if the request cannot be approved yet, for example because the Node does
+    /// not exist.
     async fn review(
         &self,
         request: &CertificateSigningRequest,

@@ -63,8 +63,9 @@ impl Controller for CsrCleaner {
     }
 }
 
-/// Returns when a request is to be deleted: an hour after its result, or after a day of waiting for an approver or a signer. Returns `None`
-/// if it has only conditions of other types.
+/// Returns the time at which a CertificateSigningRequest is to be deleted. That is an hour after it was issued, was denied or failed, or
+/// after it has waited a day for an approver or a signer. Returns `None` if all its conditions have types other than `Approved`, `Denied`
+/// and `Failed`.
 fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let conditions = request
         .status

@@ -1,7 +1,8 @@
 //! Decides which machine may get a client certificate for a node's name (docs/adr/0065-a-node-is-one-machine.md).
 //!
-//! A Node names the public key of its machine, and an agent signs its certificate requests with that key. Kubelets and agents before 0.3
-//! have no such key: their names are protected while their Nodes are Ready, which is kubeadm's rule.
+//! An annotation on each Node holds the public key of its machine, and an agent signs its certificate requests with the matching private
+//! key. Kubelets, and agents older than Xebec 0.3, have no such key. For them kubeadm's rule applies: no other machine gets a certificate
+//! for the name while its Node is Ready.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -76,7 +77,7 @@ impl Reservations {
         Decision::Approve
     }
 
-    /// Releases the reservation of a name whose Node was deleted.
+    /// Releases a node name after its Node was deleted, so that another machine may get a client certificate for that name.
     pub(super) fn release(&mut self, name: &str) {
         self.0.remove(name);
     }

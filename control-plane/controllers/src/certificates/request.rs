@@ -121,7 +121,8 @@ fn check_subject(parsed: &ParsedCsr) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the requested usages for `purpose`. Key encipherment, which only RSA keys need, is optional.
+/// Checks that the requested key usages are exactly `digital signature` and `purpose`, which is `client auth` or `server auth`. They may
+/// also include `key encipherment`, which only RSA keys need.
 fn check_usages(usages: &[String], purpose: &str) -> Result<(), String> {
     let mut sorted: Vec<&str> = usages.iter().map(String::as_str).collect();
     sorted.sort_unstable();

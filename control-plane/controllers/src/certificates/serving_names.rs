@@ -1,7 +1,7 @@
 //! Decides which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). It does no I/O.
 //!
-//! One CA signs the certificates of the API and of nodes, and a node writes its own addresses. So being listed on the Node is not enough: a
-//! name must also not belong to the API, to a Service or to another machine.
+//! One CA signs the certificates of both the API server and the nodes, and each node writes the addresses in its own Node object. So it is
+//! not enough that the Node lists a name: the name must also not belong to the API server, to a Service or to another machine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,11 +45,12 @@ pub(super) enum Owner {
 /// certificate is checked against them.
 pub(super) struct KnownNames<'a> {
     pub(super) cluster_domain: &'a str,
-    /// Whether every Node is treated as if it had the label [`ON_MASTER`].
+    /// Whether every Node is assumed to run on a master's machine, as if it had the label [`ON_MASTER`].
     pub(super) all_nodes_are_on_masters: bool,
     /// The data of the ConfigMap [`MASTER_NAMES`]: for each master, the space-separated names in its API certificate.
     pub(super) masters: BTreeMap<String, String>,
-    /// The endpoints of `default/kubernetes`. They cover masters of versions that do not write [`MASTER_NAMES`].
+    /// The addresses in the endpoints of the Service `default/kubernetes`. They identify the masters whose Xebec version is too old to list
+    /// their names in the ConfigMap [`MASTER_NAMES`].
     pub(super) api_addresses: Vec<String>,
     pub(super) service_ranges: Vec<AddressBlock>,
     pub(super) load_balancer_pool: &'a [RangeInclusive<IpAddr>],
@@ -110,7 +111,8 @@ fn covers(pattern: &str, name: &str) -> bool {
 }
 
 impl KnownNames<'_> {
-    /// Returns the party other than `node` to which a name belongs, if any. `name` must be canonical.
+    /// Returns who else owns `name`, a DNS name or IP address that `node` wants in its serving certificate. Returns `None` if it belongs to
+    /// nobody but `node`. `name` must be in canonical form.
     fn other_owner(&self, node: &Node, name: &str) -> Option<Owner> {
         let is_on_master = self.all_nodes_are_on_masters
             || node

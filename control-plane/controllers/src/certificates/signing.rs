@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_lifetimes_stay_within_bounds() {
+    fn requested_certificate_lifetime_is_clamped_between_ten_minutes_and_the_signers_maximum() {
         let year = Duration::from_secs(365 * 24 * 3600);
         let check = |parsed, expect| assert_eq!(lifetime(parsed, year).as_secs(), expect);
         check(None, year.as_secs());

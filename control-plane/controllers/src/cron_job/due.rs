@@ -76,7 +76,8 @@ fn check_start(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
     }
 }
 
-/// The first scheduled time after `now`. A schedule with `@every` counts from its previous time, and not from this moment.
+/// Returns the first scheduled time after `now`. For a schedule with `@every`, the interval is counted from the previous scheduled time,
+/// and not from `now`.
 ///
 /// Upstream: `nextScheduleTimeDuration`.
 pub(super) fn next_time(
@@ -178,7 +179,8 @@ pub(super) fn end_of(job: &Job) -> Option<(&'static str, Option<Timestamp>)> {
     }
 }
 
-/// When the latest successful job completed, whoever started it.
+/// Returns the time at which the most recent successful Job among `jobs` completed. Jobs count whether or not the CronJob controller
+/// started them.
 pub(super) fn last_success(jobs: &[Arc<Job>]) -> Option<Timestamp> {
     jobs.iter().filter_map(|job| end_of(job)?.1).max()
 }
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uneven_schedule_with_the_maximum_deadline_finds_the_latest_missed_time() {
+    fn latest_missed_run_is_found_with_irregular_intervals_and_the_largest_starting_deadline() {
         let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
         let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
         let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;

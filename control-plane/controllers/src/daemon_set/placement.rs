@@ -43,7 +43,8 @@ pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
     }
 }
 
-/// Returns whether two versions of a node have the same placement for every daemon set.
+/// Returns whether two versions of a Node have the same labels and taints. If so, the update does not change which DaemonSets run a pod on
+/// that node.
 ///
 /// Upstream: `shouldIgnoreNodeUpdate`.
 pub(super) fn places_alike(old: &Node, new: &Node) -> bool {
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_labels_and_taints_change_a_nodes_placement() {
+    fn only_changes_of_a_nodes_labels_or_taints_affect_whether_daemon_pods_run_on_it() {
         for (node, expected) in [
             (json!({"status": {"phase": "Running"}}), true),
             (json!({"metadata": {"labels": {"a": "b"}}}), false),
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_node_is_read_from_a_pinned_pods_affinity() {
+    fn target_node_of_a_daemon_pod_is_read_from_its_node_affinity() {
         let mut spec = PodSpec::default();
         pin_to_node(&mut spec, "n7");
         let pod = Pod {
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn daemon_tolerations_replace_time_limited_ones_from_the_template() {
+    fn daemon_pod_gets_unlimited_node_tolerations_in_place_of_time_limited_ones_in_its_template() {
         let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
             "tolerationSeconds": 5});
         let spec = json!({"containers": [], "tolerations": [limited]});

@@ -21,7 +21,8 @@ pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 /// The DaemonSet's pods on one node, and whether that node should run one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodePods {
-    /// Whether the node should run a pod, or `None` if the node does not exist.
+    /// Whether the node should run a pod of the DaemonSet, may only keep an existing one, or must not run one. It is `None` if the node
+    /// does not exist.
     pub(super) placement: Option<Placement>,
     pub(super) pods: Vec<Arc<Pod>>,
 }
@@ -32,7 +33,7 @@ pub(super) struct Plan {
     /// The names of the nodes on which a pod is to be created.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// The finished pods to delete, with their nodes. Failed pods are deleted with a backoff.
+    /// The finished pods to delete, each with the name of its node. Failed pods are deleted with a backoff.
     pub(super) failed: Vec<(String, Arc<Pod>)>,
 }
 
@@ -116,8 +117,11 @@ pub(super) fn plan(
     plan.limited()
 }
 
-/// Returns a node's surplus pods during a surge. The oldest pod of each revision stays. The old pod is deleted once the new one is
-/// available, or if it is not ready itself, because it may hold a host port that the new one waits for.
+/// Returns those of a node's `running` DaemonSet pods that should be deleted during a rolling update with `maxSurge`. Pods with `hash` are
+/// new, and all others are old.
+///
+/// The oldest new pod and the oldest old pod are kept. That old pod is returned too once the new one is available. It is also returned if a
+/// new pod exists and the old one is not ready, because it may hold a host port that the new pod is waiting for.
 fn surplus_while_surging<'a>(
     running: Vec<&'a Arc<Pod>>,
     hash: &str,
@@ -254,7 +258,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_surge_keeps_an_old_pod_only_while_it_is_ready_and_the_new_one_is_not() {
+    fn max_surge_update_keeps_the_old_pod_only_while_it_is_ready_and_the_new_pod_is_not() {
         // The pods of one node, oldest first; the node if it gets a pod, and the pods that are deleted.
         let table: [(&[&str], &str, &str); 8] = [
             (&["a:1:ready"], "", ""),

@@ -294,7 +294,8 @@ fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, left: i32)
     }
 }
 
-/// Returns the number of replicas by which the ReplicaSet must change to keep its share of the total.
+/// Returns the number of replicas to add to the ReplicaSet, or to remove if negative, so that it keeps its proportion of the Deployment's
+/// replicas when the Deployment is scaled.
 fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
     if wanted(deployment) == 0 {
         return -size(set);
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rolling_update_plans_the_expected_next_step() {
+    fn a_rolling_update_scales_replica_sets_within_max_surge_and_max_unavailable() {
         let check = |deployment: &Deployment, new, old, expect: &str| {
             let (new, old) = (set("new", new, new, 0), [old]);
             assert_eq!(

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use super::status::is_complete_as;
 
-/// The postponed statuses by Deployment: the stored status, and the one that would have replaced it.
+/// The Deployment statuses whose writes have been postponed, keyed by Deployment. Each value holds the status that is stored in the API,
+/// and the newer status that has not been written yet.
 #[derive(Default)]
 pub(super) struct Postponed(
     Mutex<HashMap<ObjectKey, (Option<DeploymentStatus>, DeploymentStatus)>>,
@@ -67,8 +68,9 @@ mod tests {
     use super::super::status::{Progress, Reporter};
     use super::*;
 
-    /// One test step. It holds the seconds that pass, whether the template switches to the other ReplicaSet, the numbers of pods and of
-    /// ready pods in both ReplicaSets, and whether the cluster is busy.
+    /// One step of a test with a Deployment that has two ReplicaSets. The elements are: the seconds that pass; whether the Deployment's
+    /// template switches to the other ReplicaSet; the numbers of pods and of ready pods, first of one ReplicaSet and then of the other; and
+    /// whether the cluster is busy, which allows status writes to be postponed.
     type Step = (i64, bool, [i32; 4], bool);
 
     fn set(replicas: i32, ready: i32) -> ReplicaSet {
@@ -129,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batching_never_changes_the_computed_deployment_status(steps in steps()) {
+        fn batching_status_updates_never_changes_the_computed_deployment_status(steps in steps()) {
             prop_assert_eq!(history(&steps, true), history(&steps, false));
         }
     }

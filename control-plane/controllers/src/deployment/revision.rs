@@ -25,7 +25,7 @@ pub(super) const NOT_COPIED: [&str; 6] = [
     MAX_REPLICAS,
     ROLLBACK_TO,
 ];
-/// Label that tells the sets of one deployment apart.
+/// The label that distinguishes the ReplicaSets of one Deployment. Its value is a hash of the pod template.
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
 /// The maximum length of a ReplicaSet's annotation that lists its former revisions, in characters.
 const HISTORY_LIMIT: usize = 2000;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_raises_the_revision_and_records_the_previous_one() {
+    fn rollback_gives_the_replica_set_a_higher_revision_and_records_its_previous_one() {
         let deployment = deployment();
         let set = new_replica_set(&deployment, &[]).expect("valid");
         assert_eq!(synced(&deployment, &set, 1), None, "nothing to do");

@@ -1,4 +1,4 @@
-//! Computes a Deployment's status: its counts, and the Available, Progressing and ReplicaFailure conditions. Pure.
+//! Computes a Deployment's status: its replica counts, and the Available, Progressing and ReplicaFailure conditions. It does no I/O.
 
 use std::time::Duration;
 
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_progresses_completes_or_times_out() {
+    fn progressing_condition_shows_whether_a_rollout_advances_has_completed_or_has_timed_out() {
         let mut deployment = deployment(false);
         let report = |deployment: &Deployment, set: &ReplicaSet, seconds| {
             Reporter::new(at(seconds)).status(deployment, Some(set), &[set], Progress::Estimate)

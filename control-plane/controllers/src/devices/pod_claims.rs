@@ -29,7 +29,8 @@ const PREFIX_LIMIT: usize = 57;
 /// The name of the index of pods by the claims and templates that their spec names.
 const BY_SOURCE: &str = "resource claim source";
 
-/// The names of the claims that were created in this leadership term, by pod UID and entry. The informer may not show them yet.
+/// The names of the ResourceClaims that were created in this leadership term. They are keyed by the pod's UID, and then by the name of the
+/// entry in the pod's `resourceClaims`. The informer may not show these claims yet.
 type Created = Mutex<HashMap<String, BTreeMap<String, String>>>;
 
 /// Starts the controller that gives pods their ResourceClaims. Its queue holds the keys of pods.

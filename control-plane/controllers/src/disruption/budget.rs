@@ -135,8 +135,8 @@ pub(super) fn status(
     }
 }
 
-/// Returns the status of a budget that could not be computed, which allows no disruptions. Its counts stay those of the observed
-/// generation.
+/// Returns the status for a PodDisruptionBudget whose status could not be computed. The returned status allows no disruptions. Its pod
+/// counts and `observedGeneration` keep their previous values.
 pub(super) fn failed(
     budget: &PodDisruptionBudget,
     message: &str,
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_granted_eviction_counts_until_the_pod_is_gone_or_time_has_passed() {
+    fn granted_eviction_counts_against_the_budget_until_the_pod_is_gone_or_two_minutes_pass() {
         let budget = budget(
             json!({"minAvailable": 1}),
             json!({"p0": "1970-01-01T00:00:00Z", "gone": "1970-01-01T00:00:00Z"}),

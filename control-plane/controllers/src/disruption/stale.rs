@@ -40,7 +40,8 @@ struct StaleDisruptions {
     pods: Informer<Pod>,
 }
 
-/// Returns when the pod's `DisruptionTarget` condition becomes stale, if it has one that can.
+/// Returns the time at which the pod's `DisruptionTarget` condition becomes stale because the pod still has not been deleted. Returns
+/// `None` if the pod has no true condition of that type, if the kubelet set the condition, or if the pod is being deleted or has ended.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let target = conditions.iter().find(|c| c.type_ == "DisruptionTarget")?;

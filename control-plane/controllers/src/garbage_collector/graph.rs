@@ -111,11 +111,12 @@ impl Node {
 #[derive(Default)]
 struct Referrers {
     uids: BTreeSet<String>,
-    /// The identities under which the owner with this uid was looked up and found not to exist.
+    /// The identities (group, kind, namespace, name and uid) with which the owner was looked up and found not to exist. There can be
+    /// several, because references to the same uid can differ in the other fields.
     absent: HashSet<Identity>,
 }
 
-/// All objects by uid.
+/// The garbage collector's ownership graph: all objects by UID, and the owner references between them.
 #[derive(Default)]
 pub(super) struct Graph {
     /// The objects by UID. They are boxed, because up to half of a hash table's slots are empty.
@@ -134,7 +135,8 @@ impl Graph {
         node.filter(|node| node.identity.is_meant(reference, namespace))
     }
 
-    /// Returns whether all of the object's owners are in the graph and keep it alive.
+    /// Returns whether every owner of the object is in the graph, and none of them is deleting its dependents. The garbage collector then
+    /// keeps the object.
     pub(super) fn is_kept(&self, node: &Node) -> bool {
         node.owners.iter().all(|reference| {
             let owner = self.owner(reference, &node.identity.namespace);
@@ -247,7 +249,8 @@ impl Graph {
         affected
     }
 
-    /// Unlinks the object from its previous owners, except for those in `keeps`.
+    /// Removes the object `old` from the dependents of its previous owners, except for the owners in `keeps`. The UIDs of the previous
+    /// owners whose deletion is waiting for their dependents are added to `affected`.
     fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
         let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
         for OwnerReference { uid, .. } in &old.owners {
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_owner_is_remembered_only_for_the_exact_reference_and_while_a_dependent_has_it() {
+    fn absent_owner_is_cached_per_owner_reference_and_forgotten_with_its_last_dependent() {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
         let typo = OwnerReference {
             name: "typo".into(),
@@ -369,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphaning_owner_is_queued_only_once() {
+    fn owner_being_deleted_with_the_orphan_finalizer_is_queued_only_once() {
         let (graph, orphaning) = (&mut Graph::default(), || deleting(ORPHAN, json!({})));
         apply(graph, "owner", "ns", json!({}));
         assert_eq!(apply(graph, "owner", "ns", orphaning()), "owner");

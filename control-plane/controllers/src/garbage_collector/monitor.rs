@@ -46,7 +46,8 @@ pub(super) struct Observed {
     resources: RwLock<Vec<ApiResource>>,
     /// The names of the CRDs whose deletion was observed, by group and kind.
     deleted_crds: Mutex<HashMap<GroupKind, String>>,
-    /// The deadline until which the graph may still be incomplete, or `None` before the first discovery.
+    /// The deadline for the initial lists of the garbage collector's watches. Until then, the ownership graph may still lack objects. It is
+    /// `None` before the first API discovery.
     syncing_until: watch::Sender<Option<Instant>>,
 }
 
@@ -87,7 +88,7 @@ pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
 #[error("the watch of {0} ended")]
 pub(super) struct WatchEnded(Arc<str>);
 
-/// Rebuilds the graph and keeps it current.
+/// Builds the garbage collector's ownership graph from scratch, and keeps it up to date by watching the discovered resources.
 pub(super) async fn run(
     client: Client,
     observed: Arc<Observed>,
@@ -160,7 +161,8 @@ struct Monitor {
     resource: ApiResource,
     stop: AbortHandle,
     uids: HashMap<ObjectKey, String>,
-    /// Objects that a restarted watch has not confirmed yet.
+    /// The objects that were known before the watch restarted, and that the new watch has not reported yet. Those that are still here when
+    /// its initial list is complete count as deleted.
     unconfirmed: HashSet<ObjectKey>,
     /// The deadline for the watch's initial list, or `None` once that is complete.
     syncing_until: Option<Instant>,
@@ -348,8 +350,8 @@ impl Monitors {
         self.look_at_all_in_doubt();
     }
 
-    /// Queues all objects that have an owner which is not known to keep them alive. Objects that are waiting for their owner's kind to
-    /// appear or disappear thus skip their backoff.
+    /// Queues every object that has an owner which is missing from the graph or is deleting its dependents. An object that was waiting for
+    /// its owner's kind to be added to the API or removed from it is thus processed at once, instead of after its backoff.
     fn look_at_all_in_doubt(&self) {
         let uids = self.observed.graph.lock().in_doubt();
         self.look_at(BTreeSet::from_iter(uids));

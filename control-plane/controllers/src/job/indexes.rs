@@ -86,7 +86,8 @@ pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32)
     }
 }
 
-/// Returns the indexes that have exceeded their backoff limit, or `None` if the job has no `backoffLimitPerIndex`.
+/// Returns the completion indexes of the Job that have failed for good, or `None` if it has no `backoffLimitPerIndex`. They are the indexes
+/// in the list `known`, and those whose pod has now exceeded that limit or matched a `FailIndex` rule.
 pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     let spec = sync.job.spec.as_ref()?;
     let limit = spec.backoff_limit_per_index?;

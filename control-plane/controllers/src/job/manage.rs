@@ -22,7 +22,8 @@ use crate::support::{
     owner_reference, pod_from_template, slow_start,
 };
 
-/// The maximum length of the name prefix of an indexed Job's pod. The pod's name consists of its host name and five random characters.
+/// The maximum length of the `generateName` prefix of an indexed Job's pod. The prefix consists of the Job's name, truncated if necessary,
+/// and the pod's index. The pod's name is this prefix followed by five random characters.
 const INDEXED_PREFIX_LIMIT: usize = 58;
 
 impl JobController {

@@ -61,7 +61,8 @@ impl SyncTimer {
         }
     }
 
-    /// Records which action the sync took. `satisfied` means that no earlier creation or deletion was still expected.
+    /// Records, for the metrics, what the Job's sync did, such as creating or deleting pods. `satisfied` says whether the informer had
+    /// already shown all earlier creations and deletions of the Job's pods.
     pub(super) fn acted(&mut self, sync: &super::Sync, satisfied: bool) {
         self.action = match sync
             .active_count

@@ -71,7 +71,8 @@ pub(super) struct FailureRecord {
 }
 
 impl FailureRecord {
-    /// Returns the record updated with the `finished` pods.
+    /// Returns this record of a Job's pod failures, updated with the `finished` pods. A succeeded pod resets the record, and each pod that
+    /// failed after the last success counts as one more failure.
     pub(super) fn with(mut self, finished: &Finished) -> Self {
         let last_success = finished.succeeded.iter().map(|p| finished_at(p)).max();
         if last_success.is_some() {

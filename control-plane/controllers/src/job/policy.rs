@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn success_policy_rules_are_met_by_the_required_indexes() {
+    fn success_policy_rule_is_met_once_its_listed_indexes_or_its_count_of_pods_have_succeeded() {
         let check = |rule: serde_json::Value, succeeded: &str, expect: bool| {
             let policy: SuccessPolicy =
                 serde_json::from_value(json!({"rules": [rule]})).expect("a policy");

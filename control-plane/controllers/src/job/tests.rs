@@ -102,7 +102,7 @@ fn job_index_whose_pod_failed_without_running_is_started_again_after_the_backoff
 }
 
 #[test]
-fn only_the_last_failed_pod_of_a_pending_index_keeps_its_finalizer() {
+fn only_the_last_failed_pod_of_an_index_that_awaits_a_retry_keeps_its_finalizer() {
     let failed = |name, index, failures| indexed(name, "Failed", index, failures);
     let table = [
         (vec![failed("a", 0, 0)], ""),
@@ -144,7 +144,7 @@ fn uncounted_terminated_pods_beyond_the_status_limit_are_processed_in_batches_of
 }
 
 #[test]
-fn a_deleted_pod_that_succeeds_completes_its_index() {
+fn pod_listed_as_failed_on_deletion_still_completes_its_job_index_if_it_succeeds() {
     let spec = json!({"completionMode": "Indexed", "completions": 1});
     let job = job(spec, json!({"uncountedTerminatedPods": {"failed": ["a"]}}));
     let mut sync = sync(job, vec![indexed("a", "Succeeded", 0, 0)]);

@@ -40,8 +40,8 @@ pub(super) struct NodeAddresses {
     pub is_ready: bool,
     pub external: Vec<IpAddr>,
     pub internal: Vec<IpAddr>,
-    /// Whether the node's service proxy also serves addresses that a Service's status does not list. Behind NAT, packets arrive for the
-    /// InternalIP.
+    /// Whether the node's service proxy accepts load balancer traffic on the node's InternalIP even if the Service's status does not list
+    /// that address. The status can then list only the ExternalIP, although behind NAT the packets arrive addressed to the InternalIP.
     pub serves_unlisted: bool,
 }
 
@@ -51,14 +51,14 @@ impl NodeAddresses {
     }
 }
 
-/// The addresses that are available for assignment, and the addresses and ports that are excluded from it.
+/// The IP addresses that can be assigned to LoadBalancer Services, and the addresses and ports that must not be assigned.
 #[derive(Debug, Default)]
 pub(super) struct Supply {
     pub pool: Vec<RangeInclusive<IpAddr>>,
     pub nodes: BTreeMap<String, NodeAddresses>,
     /// The addresses of all nodes, and of the Services that other controllers serve. They are never assigned from the pool.
     pub in_use: BTreeSet<IpAddr>,
-    /// Ports on which the nodes must stay reachable.
+    /// The ports on which the nodes themselves must stay reachable. No Service is given one of these ports on a node's address.
     pub reserved_ports: BTreeSet<Port>,
 }
 
@@ -95,8 +95,8 @@ impl Place {
         matches!(self, Self::Pool(_))
     }
 
-    /// Returns the load balancer pool address of this scope, or `None` if the scope is one node or all nodes. Ports in two scopes can
-    /// conflict only if this method returns the same for both.
+    /// Returns the address if this place is one address of the load balancer pool, or `None` if it stands for one node or for all nodes.
+    /// The ports that Services use at two places can conflict only if this method returns the same for both places.
     fn pool_address(self) -> Option<IpAddr> {
         match self {
             Self::Pool(address) => Some(address),
@@ -135,7 +135,7 @@ pub(super) enum Unassigned {
 }
 
 impl Unassigned {
-    /// Returns the reason for the Service's condition and Event.
+    /// Returns the `reason` for the condition and the Event that say why the Service got no load balancer address.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::PortInUse { .. } | Self::PortReserved(_) => "PortUnavailable",
@@ -146,10 +146,11 @@ impl Unassigned {
     }
 }
 
-/// Assigns addresses and ports, with one result per request. Services keep the addresses and ports that they have, and the rest go to the
-/// earliest request.
+/// Assigns load balancer addresses and ports to Services, and returns one result per request. Services keep the addresses and ports that
+/// they have. A free address or port goes to the earliest request for it.
 ///
-/// A served Service that adds a port that is in use continues without that port. A new Service gets all its ports or none.
+/// If a Service that already has an address adds a port that is in use, it continues without that port. A new Service gets all its ports or
+/// none.
 pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assignment, Unassigned>> {
     let mut order: Vec<_> = requests.iter().enumerate().collect();
     order.sort_by_key(|(_, request)| {
@@ -202,7 +203,7 @@ impl Request {
     }
 }
 
-/// A summary of the Services that have one pool address.
+/// A summary of the Services that share the same address of the load balancer pool.
 struct Sharers<'a> {
     first: &'a Request,
     has_local_policy: bool,
@@ -224,8 +225,9 @@ struct Taken<'a> {
     /// The Services that use each port, grouped by [`Place::pool_address`]: the pool address that they use it on, or `None` for the nodes'
     /// addresses.
     ports: BTreeMap<Option<IpAddr>, PortUsers<'a>>,
-    /// For IPv4 and for IPv6, the pool addresses that remain to be searched, starting at the last one that was found free. No earlier
-    /// address can become free.
+    /// Two iterators, for IPv4 and for IPv6, over the pool addresses that the search for a free address has not passed yet. Each search
+    /// resumes at the last address that was found free, because an address that was passed cannot become free while addresses are being
+    /// assigned.
     unseen: [RefCell<Addresses<'a>>; 2],
 }
 
@@ -314,7 +316,8 @@ impl<'a> Taken<'a> {
         })
     }
 
-    /// Chooses the addresses for a request, as an assignment without ports.
+    /// Chooses the load balancer addresses for the Service that `request` describes. The ports of the returned assignment are not filled in
+    /// yet.
     fn addresses(&self, request: &Request) -> Result<Assignment, Unassigned> {
         let is_of_node =
             |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));

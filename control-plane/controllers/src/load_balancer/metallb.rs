@@ -21,7 +21,8 @@ pub(super) struct MetalLb {
 }
 
 impl MetalLb {
-    /// Starts tracking MetalLB. `wake` is called when one of MetalLB's bindings or pods is created or deleted.
+    /// Starts tracking whether MetalLB runs in the cluster. `wake` is called when one of MetalLB's ClusterRoleBindings or pods is created
+    /// or deleted.
     pub fn start(context: &Context, wake: impl Fn() + Clone + Send + Sync + 'static) -> Self {
         let bindings = context.informer::<ClusterRoleBinding>();
         let pods = context.informer::<Pod>();
@@ -58,8 +59,9 @@ fn key(namespace: &str, account: &str) -> String {
     format!("{namespace}/{account}")
 }
 
-/// Returns the index keys of a ClusterRoleBinding that belongs to MetalLB, and no keys for any other binding. It looks for `metallb` in
-/// both the name and the labels, because Helm charts change these, but hardly all of them at once.
+/// Returns the index keys of a ClusterRoleBinding that belongs to MetalLB: one for each service account that it binds, and the empty key.
+/// Any other binding has no keys. A binding belongs to MetalLB if its name or any label value contains `metallb`. Both are searched because
+/// Helm charts change them, but hardly ever all at once.
 fn keys(binding: &ClusterRoleBinding) -> Vec<String> {
     let labels = binding.labels().values().map(String::as_str);
     let mut names = labels.chain([binding.name()]);

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partly_met_address_request_gets_a_warning() {
+    fn service_whose_address_settings_are_only_partly_fulfilled_gets_a_warning() {
         let addresses = ["10.0.1.1", "fd01::1"].map(|text| text.parse::<IpAddr>().unwrap());
         let metadata = json!({"annotations": {"metallb.io/loadBalancerIPs": "10.0.1.1"}});
         for (spec, families, expected) in [

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_using_an_external_ip_are_recorded_for_at_most_two_namespaces() {
+    fn index_of_external_ips_keeps_services_of_at_most_two_namespaces_for_each_address() {
         let service = |namespace: &str| -> Arc<Service> {
             let service = json!({"metadata": {"namespace": namespace}, "spec": {"externalIPs": ["192.0.2.1"]}});
             Arc::new(serde_json::from_value(service).unwrap())
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_sidecars_among_init_containers_keep_a_host_port() {
+    fn host_ports_of_init_containers_count_as_in_use_only_for_sidecars() {
         let ports = |port: i32| json!([{"containerPort": port, "hostPort": port}]);
         let init = json!([{"ports": ports(80)}, {"ports": ports(81), "restartPolicy": "Always"}]);
         let pod = json!({"spec": {"nodeName": "a", "initContainers": init}});

@@ -18,11 +18,11 @@ use crate::support::Meta;
 const CONDITION: &str = "xebec.io/LoadBalancer";
 /// The type of the condition that names the nodes that hold a Service's pool addresses.
 const ANNOUNCED: &str = "xebec.io/Announced";
-/// The `error` of a port that is not served.
+/// The value of the field `error` in a Service's load balancer status, for a port that the load balancer does not serve.
 const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
 /// The `loadBalancerClass` that asks for this controller even where another one is the default.
 pub(super) const CLASS: &str = "xebec.io/servicelb";
-/// The reason of a Service whose addresses another controller keeps removing.
+/// The reason in a Service's load balancer condition when another controller keeps removing the Service's addresses from its status.
 const CONTESTED: &str = "Contested";
 
 /// The party that provides a Service's load balancer addresses.
@@ -32,7 +32,8 @@ pub(super) enum Owner {
     Nobody,
     /// Another controller serves the Service, or a person writes its status.
     Other,
-    /// The Service has this controller's addresses, or no addresses yet.
+    /// This controller manages the Service's load balancer status: the addresses in that status were assigned by this controller, or there
+    /// are none yet.
     Us,
     /// Another party has removed this controller's addresses from the Service.
     Cleared,
@@ -139,7 +140,7 @@ fn served_at(addresses: &[IpAddr]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct Desired {
     ports: Vec<PortStatus>,
-    /// The message of the condition that names the nodes announcing the Service's addresses.
+    /// The message of the Service's status condition that says which nodes announce the Service's addresses on the network.
     pub holders: Option<String>,
     pub addresses: Vec<IpAddr>,
     pub reason: &'static str,
@@ -186,8 +187,9 @@ impl Desired {
         }
     }
 
-    /// Returns the message for the Service's Event. If the Service got the nodes' addresses, the message also explains how to serve it at
-    /// the nodes' other addresses, because users of k3s expect more addresses than those in the status.
+    /// Returns the message for the Service's Event. If the Service was assigned the nodes' own addresses, the message also names the label
+    /// that makes a node serve the Service at all its other addresses too. This hint is for users of k3s, who expect a Service to be
+    /// reachable at more addresses than those in its status.
     pub fn event_message(&self) -> String {
         match self.reason {
             "NodeAddresses" => format!(

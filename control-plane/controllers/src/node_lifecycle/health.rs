@@ -1,7 +1,7 @@
 //! Tracks the last heartbeat of each node, and builds the status of a node that has been silent for too long.
 //!
-//! A renewal counts from the moment at which it is seen, regardless of the node's clock. A new leader treats the renewals that it finds as
-//! made just now, because no node could report while there was no API.
+//! A Lease renewal is timed from the moment at which this controller sees it, regardless of the node's clock. A new leader treats all
+//! existing Leases as just renewed, because no node could renew its Lease while the API was unavailable.
 
 use std::collections::HashMap;
 
@@ -60,7 +60,8 @@ impl Heartbeats {
         }
     }
 
-    /// Records a Lease as the API has it now; returns whether it was renewed since it was last seen.
+    /// Records a node's Lease that was just read from the API. Returns whether the Lease has been renewed since this controller last saw
+    /// it, in which case `now` becomes the time of the node's last heartbeat.
     pub(super) fn confirm(&self, lease: &Lease, now: Timestamp) -> bool {
         let is_news = self.is_news(lease);
         if is_news {

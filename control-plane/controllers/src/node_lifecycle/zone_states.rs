@@ -16,7 +16,8 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 /// The minimum number of unhealthy nodes for a zone to count as partly down.
 const UNHEALTHY_ZONE_NODES: usize = 3;
 
-/// The node counts of one zone, without excluded nodes.
+/// The number of nodes in one zone, and how many of them are down. Nodes with the label `node.kubernetes.io/exclude-disruption` are not
+/// counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Zone {
     pub(super) members: usize,

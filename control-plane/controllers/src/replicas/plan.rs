@@ -74,8 +74,10 @@ pub(super) fn calculate_status<K: Replicated>(
     }
 }
 
-/// Returns whether the new status is only an intermediate step towards the desired replicas. A loss of available pods never is, because a
-/// rollout that did not know of it would take too many other pods down.
+/// Returns whether the `new` status of a ReplicaSet is only an intermediate step towards the `wanted` number of replicas.
+///
+/// A status that reports a loss of available pods never counts as intermediate, because a rollout that did not know of the loss would take
+/// too many other pods down.
 pub(super) fn is_transient(
     current: &ReplicaSetStatus,
     new: &ReplicaSetStatus,
@@ -88,7 +90,8 @@ pub(super) fn is_transient(
     new != current && new.conditions == current.conditions && !is_final && !is_loss
 }
 
-/// Returns the conditions with ReplicaFailure set or cleared. A failure stays as it was first reported until it is over.
+/// Returns the conditions with `ReplicaFailure` set if there is a `failure`, and removed otherwise. A condition that is already set keeps
+/// its first reason and message until the failure is over.
 fn conditions(
     current: Option<Vec<ReplicaSetCondition>>,
     surplus: i32,
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_set_status_counts_pods_and_reports_a_failure_until_it_is_over() {
+    fn replica_set_status_has_the_pod_counts_and_a_failure_condition_only_while_creation_fails() {
         let set: ReplicaSet = serde_json::from_value(json!({
             "metadata": {"generation": 4},
             "spec": {"replicas": 3, "selector": {}, "template": {"metadata": {"labels": {"app": "a"}}}},

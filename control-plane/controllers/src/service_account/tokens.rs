@@ -21,7 +21,7 @@ const CA: &str = "ca.crt";
 const NAMESPACE: &str = "namespace";
 const TOKEN: &str = "token";
 
-/// The deleted token Secrets that their accounts may still list.
+/// The token Secrets that were deleted, but that their ServiceAccounts may still list in `secrets`.
 type DeletedSecrets = Mutex<HashMap<ObjectKey, Arc<Secret>>>;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -235,7 +235,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_filled_token_secret_is_left_alone_until_the_ca_changes() {
+    fn a_token_secret_that_has_its_token_ca_and_namespace_is_updated_only_if_the_ca_changes() {
         let mut secret = Secret::default();
         secret.metadata.namespace = Some("ns".into());
         let mut filled = with_surroundings(&secret, "CA").expect("empty");

@@ -146,7 +146,7 @@ enum Verdict {
     Delete,
 }
 
-/// Decides what to do with an auto-generated token that no pod mentions.
+/// Decides whether to keep an auto-generated service account token Secret that no pod refers to, to mark it as invalid, or to delete it.
 fn verdict(secret: &Secret, now: Timestamp) -> Verdict {
     let limit = date(now - UNUSED);
     let day = |label: &str| secret.labels().get(label).map(|day| day.parse::<Date>());
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unused_tokens_are_marked_and_later_deleted() {
+    fn unused_legacy_tokens_are_marked_invalid_and_later_deleted() {
         let now: Timestamp = "2026-06-01T12:00:00Z".parse().expect("a time");
         let check = |created: &str, labels: Value, expect: Verdict| {
             let secret = json!({"metadata": {"creationTimestamp": created, "labels": labels}});

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_slices_are_filled_with_few_writes() {
+    fn endpoints_are_packed_into_endpoint_slices_and_only_changed_slices_are_written() {
         assert_eq!(text(vec![], vec![]), "create new 0");
         assert_eq!(text(desired(0..3, 80), vec![]), "create new 3");
         assert_eq!(

@@ -214,7 +214,8 @@ fn corrected(
     (current != Some(&wanted)).then_some(wanted)
 }
 
-/// Drops the addresses beyond the limit, unready ones first. Subsets lose addresses in proportion to their sizes.
+/// Drops the addresses beyond `MAX_ADDRESSES`, unready ones first. Subsets lose addresses in proportion to their sizes. Returns the
+/// remaining subsets, and whether any address was dropped.
 fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     let ready = subsets.iter_mut().map(|subset| &mut subset.addresses);
     let ready = shorten(ready.collect(), MAX_ADDRESSES);
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_beyond_the_limit_are_dropped_and_the_endpoints_say_so() {
+    fn addresses_beyond_the_limit_are_dropped_and_the_endpoints_are_annotated_as_truncated() {
         let ready = |n: usize| EndpointAddress {
             ip: n.to_string(),
             ..EndpointAddress::default()

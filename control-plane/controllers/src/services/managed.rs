@@ -63,8 +63,8 @@ impl ManagedSlices {
         }
     }
 
-    /// Returns the slices of a Service, or `None` while the informer does not yet show a slice that was created. That slice's arrival
-    /// requeues the key.
+    /// Returns the EndpointSlices that this controller manages for a Service. Returns `None` while the informer does not yet show a slice
+    /// that the controller has created. When that slice arrives, the Service is queued again.
     pub(super) fn of(&self, service: &ObjectKey) -> Option<Vec<EndpointSlice>> {
         self.expectations.satisfied(service).then(|| {
             let value = format!("{}/{service}", self.manager);

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subset_has_one_slice_with_up_to_a_thousand_addresses() {
+    fn endpoints_subset_is_mirrored_to_one_slice_with_at_most_a_thousand_addresses() {
         for (ready, unready, expected) in
             [(250, 0, (250, 0)), (1001, 0, (1000, 1)), (999, 5, (999, 4))]
         {

@@ -25,7 +25,7 @@ const CONTROL_PLANE: [&str; 2] = [
 /// The maximum load of an endpoint, as a percentage of its fair share of the traffic.
 const MAX_LOAD_PERCENT: i128 = 120;
 
-/// Why a Service gets no hints, in upstream's words.
+/// The reason why a Service's endpoints get no topology hints. The messages are the same as upstream's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoHints {
     #[error(
@@ -71,7 +71,8 @@ pub(super) fn route_nodes(context: &Context, queue: &Queue) {
     });
 }
 
-/// Returns a node's zone and millicores, or `None` if the node is not counted.
+/// Returns a node's zone and its allocatable CPU in millicores. Returns `None` for a node that is not ready or belongs to the control
+/// plane, since topology hints ignore such nodes.
 fn capacity(node: &Node) -> Option<(&str, i128)> {
     let labels = node.labels();
     if !is_ready_node(node)

@@ -24,7 +24,8 @@ type Times = (Timestamp, HashMap<Arc<ObjectKey>, Timestamp>);
 pub(super) struct TriggerTimes(Mutex<HashMap<ObjectKey, Times>>);
 
 impl TriggerTimes {
-    /// Returns the time of the earliest change since the last call, or `None` if no timestamp records it, as for a deleted pod.
+    /// Returns the time of the earliest change to the Service or to the readiness of its `pods` since the last call for this Service.
+    /// Returns `None` if no timestamp records such a change, as when a pod was deleted.
     pub(super) fn observe(&self, service: &Service, pods: &[Arc<PodSummary>]) -> Option<Timestamp> {
         let times = pods
             .iter()
@@ -54,8 +55,8 @@ impl TriggerTimes {
     }
 }
 
-/// Sets the trigger time annotation on an object that is about to be written. Without a time, it removes the annotation of an earlier
-/// change.
+/// Sets the annotation `endpoints.kubernetes.io/last-change-trigger-time` to `time`, on an object that is about to be written. If `time` is
+/// `None`, it removes the annotation that an earlier change has left.
 pub(super) fn annotate(metadata: &mut ObjectMeta, time: Option<Timestamp>) {
     let mut annotations = metadata.annotations.take().unwrap_or_default();
     annotations.remove(TRIGGER_TIME);
@@ -70,7 +71,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_trigger_time_is_the_earliest_change_since_the_last_sync() {
+    fn last_change_trigger_time_annotation_is_the_time_of_the_earliest_change_since_the_last_sync()
+    {
         let at = |second| format_time(Timestamp::from_second(second).expect("a time"));
         let service = json!({"metadata": {"name": "s", "creationTimestamp": at(1)}});
         let service: Service = from_value(service).expect("a Service");

@@ -1,4 +1,4 @@
-//! The volume claims of a stateful set's pods, and who owns them under the set's retention policy. Pure.
+//! Computes the PersistentVolumeClaims of a StatefulSet's pods, and who owns them under the StatefulSet's retention policy. It does no I/O.
 
 use api_client::Kind;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_does_not_use_a_claim_that_is_being_deleted_with_its_predecessor() {
+    fn a_pod_does_not_use_a_claim_that_is_deleted_with_an_earlier_pod_of_the_same_name() {
         let check = |scaled: &str, owner: &str, expect| {
             let goes = goes_with_former_pod(&set("Retain", scaled), &pod(), &claim(owner));
             assert_eq!(goes, expect, "{scaled} {owner}");

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_labels_of_an_existing_pod_are_repaired() {
+    fn repairing_the_identity_of_an_existing_stateful_set_pod_changes_only_its_labels() {
         let set = json!({"metadata": {"name": "db"}, "spec": {"selector": {}, "template": {},
             "volumeClaimTemplates": [{"metadata": {"name": "data"}}, {"metadata": {"name": "logs"}}]}});
         let set: StatefulSet = serde_json::from_value(set).expect("a stateful set");

@@ -101,7 +101,8 @@ struct Planner<'a> {
     actions: Vec<Action>,
 }
 
-/// Plans the next actions for a StatefulSet, in order. An ordered set gets at most one action that changes pods.
+/// Plans the next actions for a StatefulSet, in the order in which to perform them. With the `OrderedReady` pod management policy, at most
+/// one of the actions changes pods.
 pub(super) fn plan(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -486,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_owners_of_all_surplus_pods_are_updated_before_a_pod_is_deleted() {
+    fn scale_down_updates_owner_references_of_all_surplus_pods_claims_before_deleting_a_pod() {
         let mut set = set(0, "OrderedReady", json!({"partition": 0}));
         set.spec.volume_claim_templates = Some(vec![Default::default()]);
         check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
@@ -525,14 +526,14 @@ mod tests {
     }
 
     #[test]
-    fn a_set_with_the_maximum_replicas_is_planned_one_burst_at_a_time() {
+    fn plan_for_a_stateful_set_with_a_huge_replica_count_has_at_most_one_batch_of_actions() {
         let set = set(i32::MAX, "Parallel", json!({"partition": i32::MAX}));
         let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH).expect("a plan");
         assert_eq!(actions.len(), BURST_REPLICAS);
     }
 
     #[test]
-    fn pod_that_is_gone_right_after_its_deletion_for_an_update_is_recreated_at_the_new_revision() {
+    fn pod_deleted_by_a_rolling_update_is_recreated_at_the_new_revision_even_if_gone_at_once() {
         let mut set = set(2, "OrderedReady", json!(null));
         let pods = [pod("0:old:ready"), pod("1:old:ready")];
         let deleted = HashSet::from(["db-1".to_owned()]);

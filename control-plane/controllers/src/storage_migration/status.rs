@@ -31,7 +31,8 @@ pub(super) fn is_running(migration: &Migration) -> bool {
     holds(migration, RUNNING)
 }
 
-/// Returns whether the migration has found its resource. Until then it has no resourceVersion.
+/// Returns whether the migration is running and has a `status.resourceVersion`. The controller sets that field once it has found the
+/// resource whose objects are to be migrated.
 pub(super) fn has_begun(migration: &Migration) -> bool {
     let status = migration.status.as_ref();
     is_running(migration) && status.is_some_and(|status| status.resource_version.is_some())

@@ -52,7 +52,8 @@ pub(crate) async fn claim_objects<O: Kind, K: Kind>(
     claim_matching(client, owner, &matches, candidates, adopted_finalizer).await
 }
 
-/// Like [`claim_objects`], with an arbitrary predicate in place of a label selector.
+/// Adopts the orphans among `candidates` for which `matches` is true, releases the owned objects for which it is false, and returns the
+/// objects that `owner` then owns. It is [`claim_objects`] with an arbitrary predicate in place of a label selector.
 pub(crate) async fn claim_matching<O: Kind, K: Kind>(
     client: &Client,
     owner: &O,
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_of_other_namespaces_are_ignored() {
+    fn owner_neither_adopts_nor_releases_objects_of_other_namespaces() {
         for (controller, matches) in [(Some("me"), true), (Some("me"), false), (None, true)] {
             let mut foreign = pod("pod", controller, false);
             foreign.metadata.namespace = Some("other".into());

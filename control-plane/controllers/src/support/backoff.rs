@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The number of keys above which those that have been idle are dropped.
+/// The number of keys with a backoff at which the idle keys are forgotten. A key is idle if its backoff ended more than twice the longest
+/// delay ago.
 const KEYS_LIMIT: usize = 10_000;
 
 /// Exponential backoff per key.

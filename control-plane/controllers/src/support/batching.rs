@@ -49,7 +49,8 @@ impl Churn {
         *level
     }
 
-    /// Scales `longest` by the current churn: from zero in a quiet cluster to the full duration in a busy one.
+    /// Returns a delay between zero and `longest`, depending on how fast pods are currently changing. The delay is zero in a quiet cluster,
+    /// and `longest` in a busy one.
     fn scale(&self, longest: Duration) -> Duration {
         longest.mul_f64((self.add(0.0) / QUIET_BURST - 1.0).max(0.0))
     }
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reconciliations_are_batched_only_in_a_busy_cluster_and_statuses_are_still_written() {
+    async fn reconciliations_are_batched_only_at_a_high_pod_change_rate_and_still_write_statuses() {
         assert_eq!(work(500).await, (500, 500));
         let (reconciled, written) = work(5000).await;
         assert!(
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_postponed_status_write_is_requeued_when_its_key_is_dequeued_before_it_is_due() {
+    async fn a_key_dequeued_before_its_postponed_status_write_is_due_is_queued_again() {
         let batcher = Batcher {
             queue: Queue::new(),
             churn: Churn::new(),

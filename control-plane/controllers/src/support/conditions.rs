@@ -1,4 +1,4 @@
-//! Reads and sets conditions of the type that all newer kinds share.
+//! Reads and sets status conditions of the standard type `metav1.Condition`, which all newer kinds use.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/meta/conditions.go`.
 

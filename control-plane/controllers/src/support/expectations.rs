@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_is_blocked_until_its_expectations_are_observed_or_expire() {
+    async fn an_object_is_not_reconciled_until_its_expected_changes_are_observed_or_time_out() {
         let expectations = Expectations::default();
         let key = ObjectKey::new("ns", "a");
         assert!(expectations.satisfied(&key));

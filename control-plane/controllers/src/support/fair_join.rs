@@ -28,7 +28,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn joined_calls_run_concurrently_and_other_tasks_run_between_their_starts() {
+    async fn joined_futures_run_concurrently_and_other_tasks_get_to_run_between_their_first_polls()
+    {
         static STEPS: AtomicUsize = AtomicUsize::new(0);
         tokio::spawn(async {
             loop {

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 
 use crate::error::{Error, Outcome};
 
-/// A checked label selector.
+/// A label selector that has been validated. `None` matches nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Selector(Option<LabelSelector>);
 

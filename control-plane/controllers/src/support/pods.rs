@@ -143,8 +143,9 @@ pub(crate) fn pod_from_template(
     }
 }
 
-/// Selects the `count` pods whose loss hurts least. `related` are all pods that serve the same purpose, and a pod that shares its node with
-/// more of them is deleted first.
+/// Selects the `count` pods that are best deleted on a scale-down, such as unscheduled or unready pods before ready ones. `related` are all
+/// pods that serve the same purpose as `pods`. Among otherwise equal pods, one that shares its node with more `related` pods is deleted
+/// first.
 pub(crate) fn pods_to_delete(
     pods: &[Arc<PodSummary>],
     related: &[Arc<PodSummary>],
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_useful_pods_are_deleted_first() {
+    fn scale_down_deletes_unscheduled_pending_and_unready_pods_before_ready_ones() {
         let now = "2026-01-01T01:00:00Z".parse().expect("a time");
         let pods = [
             pod("crowded", "n1", "Running", true, 0),
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_available_when_it_was_ready_long_enough() {
+    fn a_pod_is_available_once_it_has_been_ready_for_min_ready_seconds() {
         let pod = pod("a", "n", "Running", true, 0);
         let at = |text: &str| text.parse::<Timestamp>().expect("a time");
         assert!(is_available(&pod, 0, at("2026-01-01T00:00:00Z")));

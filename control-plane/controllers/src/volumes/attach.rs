@@ -120,7 +120,8 @@ impl AttachDetach {
         }
     }
 
-    /// Writes the attached volumes to the node's status, and then detaches the planned volumes that the node has not mounted.
+    /// Writes the plan's list of attached volumes to the status of the node `name`. It then detaches the volumes that the plan wants
+    /// detached, except for those that the node still reports as mounted and whose detachment is not forced.
     async fn detach(&self, name: &str, view: &NodeState, plan: &Plan) -> Outcome {
         let known = view.node.as_deref().filter(|_| view.exists);
         let is_reported = known.is_none_or(|node| reported(node) == plan.attached);

@@ -128,7 +128,7 @@ impl Binder {
         }
     }
 
-    /// Collects the objects on which the decision about a claim depends.
+    /// Collects the objects, such as candidate volumes, that the binder needs to decide how to bind a claim.
     async fn view(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Outcome<View> {
         if let Some(name) = storage::volume_name(claim) {
             let volume = ObjectKey::new("", name);
@@ -244,7 +244,8 @@ impl Binder {
         }
     }
 
-    /// Marks a volume that cannot be reclaimed, and says why.
+    /// Sets the phase of a PersistentVolume that cannot be reclaimed to `Failed`. The reason, `event`, is put into the volume's status
+    /// message and recorded as an Event.
     async fn fail(&self, volume: &Arc<PersistentVolume>, event: &VolumeEvent) -> Outcome {
         if volume::phase(volume) != FAILED {
             let failed = self

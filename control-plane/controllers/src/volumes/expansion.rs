@@ -1,4 +1,4 @@
-//! The status of a claim during its expansion, as upstream's resizer and kubelet write it. Pure.
+//! Computes the status of a PersistentVolumeClaim during its expansion, as upstream's resizer and kubelet write it. It does no I/O.
 
 use api_client::storage;
 use api_machinery::Quantity;
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_claim_may_request_a_larger_size() {
+    fn expansion_is_wanted_only_for_a_bound_claim_that_requests_more_than_its_capacity() {
         let size = |asked: &str, has: &str| {
             let claim = claim(
                 asked,
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_expansion_stage_replaces_the_previous_one_in_the_status() {
+    fn claim_status_shows_only_the_condition_and_state_of_the_latest_expansion_stage() {
         let mut claim = claim(
             "2Gi",
             json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": [{"type": "Other", "status": "True"}]}),

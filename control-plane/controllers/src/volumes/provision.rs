@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_provisioned_at_once_or_after_a_node_is_selected_by_its_binding_mode() {
+    fn binding_mode_decides_whether_a_claim_is_provisioned_at_once_or_after_node_selection() {
         let check = |mode: &str, change: Value, expect: bool| {
             let found = wants_volume(&claim(change.clone()), &class(mode, "Delete"), NAME);
             assert_eq!(found, expect, "{mode} {change}");

@@ -110,7 +110,7 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     !is_terminal(pod) && claim_names(pod).any(is_this)
 }
 
-/// Returns the claim with its new condition, or `None` if it needs no change.
+/// Returns a copy of the claim whose condition `Unused` reflects `is_used`, or `None` if the claim needs no change.
 fn with_condition(
     claim: &PersistentVolumeClaim,
     is_used: bool,
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unused_condition_is_removed_only_if_this_controller_set_it() {
+    fn claim_condition_named_unused_is_removed_only_if_this_controller_set_it() {
         for (reason, expected) in [(REASON_UNUSED, Some(1)), ("OfAnOperator", None)] {
             let conditions = json!([{"type": "Resizing", "status": "True"}, {"type": UNUSED, "status": "True", "reason": reason}]);
             let claim = json!({"metadata": {}, "status": {"conditions": conditions}});
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_condition_is_set_only_on_a_bound_claim_and_only_when_its_use_changes() {
+    fn condition_named_unused_is_written_only_for_a_bound_claim_and_only_if_its_status_changes() {
         let table = [
             ("Pending", None, false, None),
             ("Bound", None, false, Some("True")),

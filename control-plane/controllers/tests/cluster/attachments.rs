@@ -88,7 +88,7 @@ async fn event(cluster: &Cluster, pod: &str, message: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_moves_to_another_node_when_the_first_is_done_with_it() {
+async fn volume_is_attached_to_another_node_once_the_first_node_no_longer_uses_it() {
     let cluster = Cluster::start().await;
     let other = registered_node("node-2");
     cluster.create::<Node>(other).await;

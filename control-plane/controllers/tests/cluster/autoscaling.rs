@@ -1,4 +1,5 @@
-//! Tests horizontal autoscaling on metrics from an adapter: what is reported while there is none, and how it scales once there is.
+//! Tests horizontal pod autoscaling on metrics from a metrics adapter: what the autoscaler reports while no adapter is available, and how
+//! it scales once one is.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -231,7 +231,7 @@ async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_may_pre_bind_from_the_volume_or_from_the_claim() {
+async fn users_may_pre_bind_a_volume_and_a_claim_by_setting_claim_ref_or_volume_name() {
     let cluster = Cluster::start().await;
     let kept = json!({"claimRef": {"namespace": "default", "name": "wished"}, "capacity": {"storage": "9Gi"}});
     for disk in [

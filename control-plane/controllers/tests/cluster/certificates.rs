@@ -1,4 +1,4 @@
-//! Certificate requests: approved and signed for the node that asks, refused to others.
+//! Tests that a certificate signing request for a node is approved and signed if that node makes it, and not if somebody else does.
 
 use crate::agent;
 use crate::faults::{Faulty, cluster_without};
@@ -118,7 +118,7 @@ fn as_node(cluster: &Cluster) -> api_client::Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_gets_no_certificate_for_names_of_the_api_of_masters_or_of_other_nodes() {
+async fn a_node_gets_no_serving_certificate_for_a_name_of_the_api_server_or_of_another_node() {
     let cluster = Cluster::start().await;
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
     let masters = json!({"metadata": {"name": controllers::MASTER_NAMES}, "data": {"m1": "192.0.2.1 api.example.org"}});
@@ -179,7 +179,7 @@ async fn a_node_gets_no_certificate_for_names_of_the_api_of_masters_or_of_other_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn serving_certificate_names_are_protected_even_if_the_informers_lag() {
+async fn serving_certificate_omits_names_of_masters_and_other_nodes_even_if_the_informers_lag() {
     const APPROVER: &str = "certificatesigningrequest-approving-controller";
     let cluster = cluster_without(APPROVER).await;
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;

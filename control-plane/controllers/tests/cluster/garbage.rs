@@ -38,7 +38,7 @@ struct Reference {
 
 #[derive(Clone, Debug)]
 struct Object {
-    /// The correct owner reference to this object.
+    /// The kind, name and UID of this object, as a valid owner reference to it must have them.
     id: Reference,
     namespace: String,
     owners: Vec<Reference>,
@@ -302,7 +302,8 @@ impl History<'_> {
         self.collect();
     }
 
-    /// Waits until the same objects exist as in the model, with the same owners. A lost object fails at once.
+    /// Waits until the cluster has the same objects as the test's model, with the same owners. The test fails at once if an object of the
+    /// model is missing from the cluster.
     async fn until_as_modelled(&self) {
         let line = |name: &str, owners: BTreeSet<&str>| (name.to_owned(), format!("{owners:?}"));
         let modelled = self

@@ -132,7 +132,7 @@ async fn with_metallb() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_are_not_left_to_a_metallb_pod_that_has_no_cluster_role_binding() {
+async fn xebec_serves_load_balancers_itself_if_metallbs_pod_has_no_cluster_role_binding() {
     let cluster = with_metallb().await;
     let binding = "metallb-controller";
     cluster
@@ -143,7 +143,7 @@ async fn services_are_not_left_to_a_metallb_pod_that_has_no_cluster_role_binding
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_status_from_metallb_blocks_other_services_only_while_metallb_has_pods() {
+async fn address_assigned_by_metallb_blocks_other_services_only_while_metallb_has_pods() {
     let cluster = with_metallb().await;
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;

@@ -449,7 +449,7 @@ async fn a_disruption_budget_reports_how_many_pods_may_be_evicted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_heartbeats_is_marked_and_its_pods_get_no_traffic() {
+async fn node_without_heartbeats_is_tainted_as_unreachable_and_its_pods_become_not_ready() {
     let cluster = Cluster::start_with(|options| {
         options.node_lifecycle.monitor_grace_period = std::time::Duration::from_secs(2);
     })
@@ -494,7 +494,7 @@ async fn a_node_without_heartbeats_is_marked_and_its_pods_get_no_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_settled_cluster_receives_no_writes() {
+async fn controllers_make_no_writes_once_the_cluster_has_converged() {
     let cluster = Cluster::start().await;
     let spec =
         json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});

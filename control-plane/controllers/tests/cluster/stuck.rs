@@ -9,7 +9,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, LimitRange, Pod};
 use serde_json::json;
 
-/// How long the test lets the failures back off before it starts counting writes.
+/// How long the test lets the controllers' retry backoff grow before it starts counting their writes.
 const SETTLING: Duration = Duration::from_secs(3);
 const WATCHED: Duration = Duration::from_secs(3);
 /// The maximum number of writes during the period that the test measures. Each of the four workloads is retried once or twice in that

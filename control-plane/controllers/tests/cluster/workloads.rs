@@ -74,7 +74,7 @@ async fn a_daemon_set_restores_its_deleted_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stateful_set_without_a_partition_updates_pods_that_disappear_immediately() {
+async fn stateful_set_rolling_update_without_a_partition_replaces_pods_that_have_no_grace_period() {
     let cluster = Cluster::start().await;
     let spec = json!({"replicas": 2, "updateStrategy": {"type": "RollingUpdate"},
         "template": {"spec": {"terminationGracePeriodSeconds": 0}}});
@@ -105,7 +105,7 @@ async fn an_annotation_rolls_a_deployment_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disruption_budget_names_the_owner_that_has_no_scale_subresource() {
+async fn disruption_budget_status_reports_a_pod_owner_that_has_no_scale_subresource() {
     let cluster = Cluster::start().await;
     let spec = json!({"selector": null, "template": {"spec": {"restartPolicy": "Never"}}});
     cluster.create_in::<Job>("default", workload(spec)).await;

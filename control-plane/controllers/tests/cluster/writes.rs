@@ -1,5 +1,5 @@
-//! Controllers write through the same verbs and subresources as upstream's, so that policies, webhooks and audit rules see the
-//! same requests. Every test of this program fails on a write that is not in the table.
+//! Tests that controllers write through the same verbs and subresources as upstream's, so that policies, webhooks and audit rules see the
+//! same requests. Every test in this test binary fails if a controller makes a write that is not listed in `UPSTREAM`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

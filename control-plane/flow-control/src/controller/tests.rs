@@ -111,7 +111,7 @@ async fn deleted_priority_level_still_serves_its_queued_requests() {
 }
 
 #[tokio::test]
-async fn max_inflight_limits_hold_without_priority_and_fairness() {
+async fn max_inflight_limits_are_enforced_when_priority_and_fairness_is_disabled() {
     for (read_only, mutating, expect) in [
         (7, 3, [7, 3, 1000]),
         (0, 3, [1000, 3, 1000]),

@@ -61,7 +61,7 @@ fn simulate(flows: &[(usize, usize, u64)]) -> Vec<(u64, u128)> {
 }
 
 #[test]
-fn busy_flows_get_equal_seat_time_whatever_they_send() {
+fn busy_flows_get_equal_seat_time_regardless_of_the_number_and_cost_of_their_requests() {
     let results = simulate(&[(50, 1, 5), (10, 1, 5), (20, 1, 100), (20, 4, 20)]);
     for (used, _) in &results {
         assert!(used.abs_diff(results[0].0) < used / 10, "{results:?}");
@@ -81,7 +81,7 @@ fn many_light_flows_do_not_starve_a_flow_with_a_backlog() {
 }
 
 #[test]
-fn only_the_flow_that_floods_or_stalls_is_rejected() {
+fn flow_with_too_many_queued_or_stalled_requests_is_rejected_while_other_flows_are_not() {
     let mut set = level(1);
     for _ in 0..10 {
         let id = set.arrive(request(1, 1)).unwrap();

@@ -6,7 +6,8 @@ use super::kinds::SERVICES;
 use crate::api::Action;
 use crate::journal::{CLAIMS, CRDS, ENDPOINTS, Entry, NAMESPACES};
 
-/// Returns whether the journal entry can be part of a cascading deletion, or records that such a part was restored.
+/// Returns whether the journal entry is relevant to finding the objects of a cascading deletion. That is the case if it records the
+/// deletion of an object, or the creation of an object by an undo.
 pub(super) fn may_concern(entry: &Entry) -> bool {
     match entry.change.action {
         Action::Delete | Action::Finalize => true,
@@ -18,7 +19,7 @@ pub(super) fn may_concern(entry: &Entry) -> bool {
 /// The relation between an object deleted in a cascade and the object whose deletion caused it.
 #[derive(PartialEq, Eq, Hash)]
 enum Link<'a> {
-    /// The object was in the namespace with this UID.
+    /// The object was deleted because its namespace was. Holds the UID of that namespace.
     Namespace(&'a str),
     /// The object was an instance of the CRD with this plural and group.
     Crd((&'a str, &'a str)),
@@ -44,7 +45,8 @@ pub(super) struct Cascade<'a> {
 }
 
 impl<'a> Index<'a> {
-    /// Builds the index over `entries`, which must be sorted.
+    /// Builds an index of the journal's `entries` by object UID, and of its deletions by the objects that may have caused them. `entries`
+    /// must be sorted by change ID.
     pub fn new(entries: &'a [Entry]) -> Self {
         let (mut by_uid, mut deletions) = (HashMap::new(), HashMap::new());
         for entry in entries {
@@ -140,7 +142,7 @@ mod tests {
     use super::super::targets::tests::journal;
     use super::*;
 
-    /// Returns the IDs in the cascade of the change `id`, and whether that cascade is incomplete.
+    /// Returns the IDs of the journal entries in the cascading deletion that the change `id` caused, and whether that list is incomplete.
     fn cascade_of(entries: &[Entry], id: usize) -> (Vec<u64>, bool) {
         let index = Index::new(entries);
         let cascade = index.cascade(&entries[id - 1]);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn object_that_is_deleted_restored_and_deleted_again_has_two_separate_cascades() {
+    fn each_deletion_of_a_restored_object_is_linked_only_to_its_own_cascading_deletions() {
         let entries = journal(&[
             "delete deployments.apps/web d",
             "delete replicasets.apps/web-1 r1 owner=d cascade",
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn namespace_cascade_is_complete_only_if_its_delete_and_finalize_entries_are_journaled() {
+    fn namespace_deletion_counts_as_fully_journaled_only_with_its_delete_and_finalize_entries() {
         let lines = [
             "delete secrets/earlier e",
             "delete namespaces/shop n",
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn cascade_of_a_service_includes_only_the_first_deleted_endpoints_with_the_same_name() {
+    fn cascading_delete_of_a_service_includes_only_the_first_later_deletion_of_its_endpoints() {
         let entries = journal(&[
             "delete services/web s",
             "delete endpoints/other o cascade",

@@ -7,7 +7,8 @@ use api_machinery::SignedDuration;
 use crate::api::Action;
 use crate::journal::{CLAIMS, Entry};
 
-/// The time after an object's restoration within which other users' writes count as a reaction to it.
+/// The time after an undo has restored an object within which updates of it by other users count as reactions to that restore. An undo that
+/// names only the object does not select such updates.
 const REACTION: SignedDuration = SignedDuration::from_mins(1);
 
 /// The changes that a user may want to undo when the undo request names only an object. The object's creation is never among them, because
@@ -18,7 +19,7 @@ pub(super) struct Candidates<'a> {
     pub deletion: Option<&'a Entry>,
     /// The object's last update, if it is later than the object's last deletion.
     pub update: Option<&'a Entry>,
-    /// Whether an undo of the deletion has already restored the object.
+    /// Whether the object of `deletion` has already been restored by an earlier undo.
     pub is_restored: bool,
 }
 
@@ -54,7 +55,8 @@ pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
 /// The journal's changes that an undo of a time period selects.
 pub(super) struct Period<'a> {
     pub changes: Vec<&'a Entry>,
-    /// The changes that followed an earlier undo of this period. They may be repairs, so a repeated command leaves them alone.
+    /// The changes that were made after an earlier undo of the same period. They may be a user's own repairs, so running the undo command
+    /// again does not revert them.
     pub after_undo: Vec<&'a Entry>,
 }
 

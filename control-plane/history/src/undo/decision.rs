@@ -93,7 +93,8 @@ impl Decision {
         }
     }
 
-    /// Returns the HTTP method, the verb for authorization and the object name in the URL of the request that carries out this decision.
+    /// Describes the API request that carries out this decision of an undo. Returns its HTTP method, its verb for authorization, and the
+    /// object name for its URL, which is empty for a create. Returns `None` if the decision writes nothing.
     fn request<'e>(&self, entry: &'e Entry) -> Option<(Method, &'static str, &'e str)> {
         let name = entry.change.name.as_str();
         match self.effect {
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_undo_that_would_lose_a_field_names_it_and_writes_only_with_overwrite() {
+    fn undo_that_would_drop_an_unsupported_field_reports_it_and_writes_only_with_overwrite() {
         let restore = || Decision::write(Effect::Restore, Value::Null);
         assert!(restore().losing(&[], false).effect.writes());
         for overwrite in [false, true] {

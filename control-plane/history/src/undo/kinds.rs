@@ -21,7 +21,7 @@ pub(super) enum Stage {
     Container,
     /// ServiceAccounts, Roles and ClusterRoles, which tokens and role bindings refer to.
     Identity,
-    /// Objects that pods need or that restrict pods.
+    /// The stage of an undo that restores the objects that pods need in order to run, and the objects that impose restrictions on pods.
     Configuration,
     /// ResourceQuotas. They are restored after the objects of the earlier stages, so that a namespace that was over its quota gets its
     /// Secrets and claims back.
@@ -55,8 +55,8 @@ pub(super) fn is_rollout_history(entry: &Entry) -> bool {
         && !entry.owners.is_empty()
 }
 
-/// Returns the reason why an undo should not restore a deleted object, or `None` if it should. An object that was owned by a pod is skipped
-/// unless `is_root` is set.
+/// Returns the reason why an undo should not restore a deleted object, or `None` if it should. `is_root` says that the object was deleted
+/// directly, and not along with another object. An object that was owned by a pod is restored only in that case.
 pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Option<&'static str> {
     let belonged_to_pod = object
         .owner_references()
@@ -189,7 +189,7 @@ fn balancer_ips(service: &Value) -> impl Iterator<Item = &Value> {
         .filter_map(|ingress| ingress.get("ip"))
 }
 
-/// The addresses and node ports that a Service holds, as JSON.
+/// Returns the cluster IPs, load balancer IPs and node ports that are allocated to a Service, each serialized as JSON text.
 pub(super) fn service_addresses(service: &Value) -> Vec<String> {
     let ports = service
         .list(&["spec", "ports"])

@@ -1,4 +1,5 @@
-//! Reads the cluster's current objects for an undo. They are read with the server's permissions, and no response quotes them.
+//! Reads the cluster's current objects for an undo. They are read with the API server's own permissions instead of the user's, so their
+//! content is never included in a response.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};

@@ -66,8 +66,8 @@ pub(super) async fn uninstallation<'a>(
     Ok(writes)
 }
 
-/// Returns the journal entries that a manual `helm uninstall` of `release` wrote. If a release has data, its HelmChart waits for such an
-/// uninstall. `entries` must be sorted.
+/// Returns the journal entries that a manual `helm uninstall` of `release` wrote. Such an uninstall is needed for a release that has data,
+/// because the deletion of its HelmChart waits for it. `entries` must be sorted.
 async fn uninstalled_by_hand<'a>(
     host: &dyn Host,
     namespace: &str,
@@ -139,7 +139,8 @@ pub(super) fn may_be_scale_down(change: &Change) -> bool {
     change.group_resource() == STATEFUL_SETS && change.action == Action::Update
 }
 
-/// An update of a StatefulSet with `whenScaled: Delete`, which deletes the claims of the pods that it removes.
+/// An update that scales down a StatefulSet whose claim retention policy is `whenScaled: Delete`. Such an update causes the claims of the
+/// removed pods to be deleted.
 pub(super) struct ScaleDown<'a> {
     update: &'a Entry,
     /// The name prefixes of the StatefulSet's claims, which are their names without the ordinal.
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn helm_service_account_is_derived_only_for_a_change_that_deletes_a_helm_chart() {
+    fn deletion_of_a_helm_chart_is_the_only_change_associated_with_a_helm_service_account() {
         let mut entries = journal(&[
             "delete helmcharts.helm.cattle.io/db a",
             "update helmcharts.helm.cattle.io/db a",

@@ -184,8 +184,9 @@ impl Undo<'_> {
         (!comes_back).then(|| format!("its CRD is gone; first run `xebec undo crd/{crd}`"))
     }
 
-    /// Returns the object's owner references whose owners exist, with the new UID of an owner that was overwritten. The garbage collector
-    /// would delete an object that names a missing owner.
+    /// Returns those owner references of `object` whose owners exist. If this undo restores an owner by overwriting another object of the
+    /// same name, the reference gets that object's UID. The other references are left out, because the garbage collector would delete an
+    /// object that names a missing owner.
     async fn living_owners(&self, object: &Value) -> Result<Vec<Value>, Status> {
         let mut living = Vec::new();
         for reference in object.owner_references() {
@@ -335,8 +336,9 @@ impl Undo<'_> {
     }
 }
 
-/// Returns whether a dry run was rejected for a reason that the undo itself removes first: the newer object holds the name, an address, a
-/// port or a part of a quota, or a ServiceAccount is not restored yet.
+/// Returns whether the dry run of restoring an object was rejected for a reason that the undo removes before the real write. One such
+/// reason is that a newer object, which the undo deletes, holds the name, a cluster IP, a node port or a part of a quota. The other is that
+/// a ServiceAccount has not been restored yet.
 fn is_cleared_by_undo(rejection: &Status) -> bool {
     let causes = rejection.details.iter().flat_map(|details| &details.causes);
     let mut fields = causes.map(|cause| &cause.field);

@@ -16,7 +16,7 @@ use crate::journal::{self, CLAIMS, VOLUMES};
 use crate::states::{States, content};
 
 const MANAGERS: &[&str] = &["metadata", "managedFields"];
-/// The maximum number of conflicting fields that a step's note lists.
+/// The maximum number of fields that are named in the message that reports which fields have changed again since the change to undo.
 const NAMED_FIELDS_LIMIT: usize = 5;
 
 /// Returns whether `current` is still the object that the change to undo applied to: it has the same UID, and is not being deleted.
@@ -86,8 +86,10 @@ impl Undo<'_> {
         }
     }
 
-    /// Reverts the recorded updates of `target`, starting from `object`, and returns the decision on what to do with the object. It loads
-    /// the before and after states of only one update at a time, because an object can have thousands of updates.
+    /// Reverts the recorded updates of `target` in a copy of `object`, the object's current state. Returns the decision on what the undo
+    /// should do with the object, such as leave it unchanged or report a conflict.
+    ///
+    /// It loads the before and after states of only one update at a time, because an object can have thousands of updates.
     pub(super) async fn revert_updates(
         &self,
         target: &Target,
@@ -201,7 +203,8 @@ fn managers(object: &Value, of_status: bool) -> Vec<Value> {
         .collect()
 }
 
-/// A three-way merge into `object`.
+/// The state of a three-way merge that reverts one update in `object`. Each field that the update changed gets back its earlier value. A
+/// field that has been changed again since the update is also recorded as a conflict.
 struct Merge<'a> {
     object: &'a mut Value,
     path: Vec<&'a str>,

@@ -27,7 +27,7 @@ pub(super) enum Goal {
     Keep,
 }
 
-/// The id and time of the recorded change whose undo affects an object.
+/// The journal change that the undo reverses and that is the reason why an object is affected, given by its id and its time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cause {
     pub id: u64,
@@ -79,8 +79,8 @@ impl Target {
     }
 }
 
-/// Returns one undo target for each object on which `changes` and their cascades had a net effect, and whether the journal lacks part of a
-/// cascade.
+/// Returns the objects that an undo of `changes` must write: one target for each object on which these changes and their cascading
+/// deletions had a net effect. The flag is true if the journal lacks some of those cascading deletions.
 ///
 /// Both `changes` and `related` must be sorted.
 pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>, bool) {
@@ -121,8 +121,8 @@ pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>,
     (targets, is_incomplete)
 }
 
-/// Computes the undo's target from the `changes` of one object, the oldest first. Returns `None` if the object was created and deleted
-/// again.
+/// Returns what an undo must do to one object in order to reverse its `changes`: delete it, restore it, or revert its updates. `changes`
+/// are ordered oldest first. Returns `None` if the changes created the object and deleted it again.
 fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
     let newest = |actions: &[Action]| {
         let mut all = changes.iter();
@@ -162,12 +162,14 @@ pub(super) fn namespaces_with_replacements<'a>(
 /// The order of an undo's writes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Order {
-    /// Deletes an object that an undone change created, because an object that is to be restored needs its name.
+    /// The phase of an undo that deletes objects in order to free their names. Each such object was created by a change that is being
+    /// undone, and has the name of an object that is to be restored.
     FreeName(Reverse<Stage>),
     /// Restores or reverts an object. The second value is the number of the object's direct and indirect owners. Dependents are written
     /// before their owners, so that an owner's controller does not create a blank object in a dependent's place.
     Write(Stage, Reverse<usize>),
-    /// Deletes the remaining created objects. They go last, when nothing uses them any more.
+    /// Deletes an object that an undone change created, if it was not already deleted to free its name. These deletions come last in an
+    /// undo, when nothing uses the objects any more.
     Delete(Reverse<Stage>),
 }
 
@@ -242,8 +244,9 @@ pub(super) mod tests {
         (1..).zip(lines).map(entry).collect()
     }
 
-    /// Computes the undo targets for the changes `ids` of the journal `lines`, and compares them with `expect`. Each target is written as
-    /// its goal, its UID and the IDs of its updates.
+    /// Computes which objects an undo must act on, and compares the result with `expect`. `lines` describes the entries of the journal, and
+    /// `ids` selects the changes to undo. In `expect`, each object is written as the undo's `Goal` for it, its UID and the IDs of its
+    /// updates.
     fn check(lines: &[&str], ids: &[u64], expect: &str) {
         let all = journal(lines);
         let chosen = all.iter().filter(|entry| ids.contains(&entry.change.id));
@@ -264,7 +267,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn undo_goal_of_an_object_is_the_net_effect_of_all_its_selected_changes() {
+    fn undo_reverses_the_net_effect_of_all_selected_changes_to_an_object() {
         let life = [
             "create secrets/s a",
             "update secrets/s a",

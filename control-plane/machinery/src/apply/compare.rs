@@ -104,7 +104,8 @@ impl ChildDiffs {
 }
 
 impl Diff {
-    /// Marks this location itself as added, removed or modified.
+    /// Marks the field that this `Diff` describes, and not the fields nested in it, as added, removed or modified. It is added if `old` is
+    /// `None`, and removed if `new` is `None`.
     fn mark(&mut self, old: Option<&Value>, new: Option<&Value>) {
         let entry = match (old, new) {
             (None, _) => &mut self.added,
@@ -128,7 +129,8 @@ fn compare_values(
     }
 }
 
-/// Computes the difference at a location where `old` and `new` are known to differ.
+/// Computes which fields were added, removed or modified at one position of an object and below it. `old` and `new` are the values at that
+/// position, and are known to differ.
 fn changed_field(
     node: impl TypeRef,
     old: Option<&Value>,
@@ -194,7 +196,8 @@ fn items(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result
     Ok(all.found())
 }
 
-/// Compares the list items that share one key, before and after. Duplicates count as a single field.
+/// Compares the items of a keyed list that have one particular key, `before` and `after` a change. If several items have that key, they are
+/// treated as one indivisible field.
 fn one(node: impl TypeRef, before: &[&Value], after: &[&Value]) -> Result<Diff, String> {
     let (first, then) = (before.first().copied(), after.first().copied());
     // Duplicates count as one field: it goes where single items take their place, and the other way round.

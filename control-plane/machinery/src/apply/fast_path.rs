@@ -43,7 +43,8 @@ pub(super) struct Change<'a, P> {
 }
 
 impl<'a, P: TypeRef> Change<'a, P> {
-    /// Returns how the changed fields relate to the fields that the field manager owns. The old and the new value must differ.
+    /// Returns whether the fields that differ between the old and the new value are owned by the field manager, are not owned by it, or are
+    /// a mix of both. The two values must differ.
     pub(super) fn touch(self) -> OwnershipChange {
         let shape = self.node.shape(self.new);
         if self.node.shape(self.old) != shape {

@@ -13,7 +13,8 @@ use super::shape::TypeRef;
 use crate::lookup::member;
 use crate::status::escape_html;
 
-/// A set of fields. A field may be a member, have members below it, or both.
+/// A set of field paths, as in `managedFields`, stored as a tree. A field can be in the set itself, can have nested fields that are in the
+/// set, or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(Vec<(PathElement, Entry)>);
 
@@ -54,7 +55,8 @@ impl FieldSet {
         }
     }
 
-    /// Builds a set from entries in any order. An element that occurs more than once becomes a member with nothing below it.
+    /// Builds a field set from `entries`, which may be in any order. If a path element occurs more than once, the set contains that element
+    /// itself but none of the fields nested below it.
     pub(super) fn new(mut entries: Vec<(PathElement, Entry)>) -> FieldSet {
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
         entries.dedup_by(|(element, _), (first, entry)| {
@@ -150,7 +152,8 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// Returns the members that are not in `other`. A parent in `other` does not remove its children.
+    /// Returns the fields of this set that are not in `other`. If `other` contains a field, only that field itself is removed, and the
+    /// fields nested below it are kept.
     pub(super) fn difference(self, other: &FieldSet) -> FieldSet {
         self.reduced(other, |ours, theirs| Entry {
             member: ours.member && !theirs.member,
@@ -172,7 +175,8 @@ impl FieldSet {
         })
     }
 
-    /// Replaces each entry that `other` also has with the result of `left`, and keeps the remaining entries unchanged.
+    /// Returns this field set with each entry that `other` also has replaced by the result of `left`. `left` receives both entries and
+    /// returns the part to keep, and the entry is dropped if that part is empty. Entries that `other` lacks are kept unchanged.
     fn reduced(self, other: &FieldSet, left: impl Fn(Entry, &Entry) -> Entry) -> FieldSet {
         if self.0.is_empty() || other.0.is_empty() {
             return self;
@@ -187,7 +191,8 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// Returns a copy of the set that also contains each struct field that has a nested field in the set.
+    /// Returns a copy of the set to which the parents of its fields are added, for those parents that are declared fields of a struct.
+    /// `node` is the type that the set's paths start from.
     pub(super) fn with_named_fields(&self, node: impl TypeRef) -> FieldSet {
         let entries = self.0.iter().map(|(element, ours)| {
             let named = matches!(element, PathElement::Field(name) if node.declares(name));
@@ -227,7 +232,8 @@ impl FieldSet {
         self.json_below(false)
     }
 
-    /// Converts this subtree to `fieldsV1`. If its parent field is a member itself, a `.` key marks that.
+    /// Converts this set of the fields nested in one parent field to the `fieldsV1` JSON format. `is_member` says whether the parent field
+    /// itself is in the whole set too. If it is, and this set is not empty, the JSON gets a `.` key to show that.
     fn json_below(&self, is_member: bool) -> Value {
         if self.is_empty() {
             return Value::Object(Map::new());
@@ -288,7 +294,8 @@ pub(super) fn below_field<'f>(fields: &'f Value, name: &str) -> Option<&'f Value
     found.map(|(_, below)| below)
 }
 
-/// Returns whether an element of `fieldsV1` is itself a member of the set, given the subtree below it.
+/// Returns whether the field set contains a field itself, and not only fields nested in it. `below` is the field's value in `fieldsV1`. The
+/// field is in the set if that value is an empty object or has the key `.`.
 pub(super) fn is_member(below: &Value) -> bool {
     below
         .as_object()

@@ -150,7 +150,8 @@ pub(super) fn entry(manager: &Manager, owned: &VersionedSet) -> Value {
     Value::Object(entry)
 }
 
-/// Sorts `managedFields` entries: appliers first, then by time, the oldest first.
+/// Sorts `managedFields` entries. Entries with the operation `Apply` come before the others, and each of the two groups is sorted by time,
+/// the oldest first.
 pub(super) fn sort(entries: &mut [Value]) {
     entries.sort_by(|a, b| {
         let updates = |entry| text(entry, "operation") != APPLY;

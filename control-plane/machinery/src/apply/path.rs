@@ -25,7 +25,7 @@ pub enum PathElement {
     Field(String),
     /// An item of a list with the list type `map`. It is identified by the names and values of its key fields, sorted by name.
     Key(Vec<(String, Scalar)>),
-    /// A member of a set.
+    /// An item of a list with `x-kubernetes-list-type: set`, identified by its value.
     Value(Scalar),
     /// A list item identified by its index. It occurs only in field sets that other servers stored.
     Index(i64),

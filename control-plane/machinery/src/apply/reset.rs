@@ -85,7 +85,7 @@ mod tests {
     use crate::kind::KindTable;
 
     #[test]
-    fn each_kind_and_subresource_has_the_expected_fields_that_a_write_leaves_unchanged() {
+    fn reset_fields_lists_the_fields_that_a_write_to_a_kind_or_subresource_cannot_change() {
         let table = KindTable::builtin();
         for (group, kind, subresource, expect) in [
             ("apps", "ReplicaSet", "", r#"{"f:status":{}}"#),

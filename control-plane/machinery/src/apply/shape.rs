@@ -9,13 +9,14 @@ use crate::schema::{DefinitionForm, Field, ListId, ListType, MapType, Schema, Ty
 
 /// The type at one location in an object. This is all that server-side apply needs to know about an object's type.
 pub trait TypeRef: Copy {
-    /// Returns how values of this type are structured for merging. If `value` does not match the type, it has no effect on the result.
+    /// Returns how values of this type are structured for merging. `value` is consulted only where the type does not determine the
+    /// structure, as for a free-form field.
     fn shape(self, value: &Value) -> Shape;
 
     /// Returns whether this type is a struct with a field called `name`.
     fn declares(self, name: &str) -> bool;
 
-    /// Returns whether this type allows entries of any name.
+    /// Returns whether a map of this type may have keys that its schema does not declare.
     fn is_open(self) -> bool;
 
     /// Returns the type of the field or map entry called `name`.
@@ -43,7 +44,8 @@ pub trait TypeRef: Copy {
     }
 }
 
-/// The merge structure (scalar, list or map) of a location in an object, given the value there.
+/// How server-side apply merges the value at one position in an object: as a scalar, as a list or as a map. It depends on both the schema
+/// and the actual value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Scalar,
@@ -62,7 +64,8 @@ impl Shape {
     }
 }
 
-/// A location in an object whose type is built in or unknown.
+/// A position within an object, with the schema type that server-side apply uses for the value at that position. The type is either one of
+/// the built-in schema or unknown.
 #[derive(Clone, Copy)]
 pub struct Node {
     schema: &'static Schema,
@@ -74,7 +77,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the root location of an object of the type `id`.
+    /// Returns the `Node` for the top level of an object whose built-in schema type is `id`.
     pub fn new(id: TypeId) -> Node {
         Node::of(Schema::global(), Some(Type::Struct(id)))
     }
@@ -250,7 +253,8 @@ pub fn set_element(item: &Value) -> Result<PathElement, String> {
 }
 
 impl Field {
-    /// Returns the field's published default, including zero values. It stands in for a key that a list item omits.
+    /// Returns the default that the schema publishes for the field, which may be a zero value such as `""` or 0. If the field is a key of
+    /// an associative list and an item omits it, the default is used as that item's key.
     fn known_default(&self) -> Option<Value> {
         if let Some(default) = &self.default {
             return Some(Value::clone(default));

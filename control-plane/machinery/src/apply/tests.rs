@@ -133,7 +133,7 @@ impl Scenario {
 }
 
 #[test]
-fn appliers_own_the_fields_that_they_apply() {
+fn server_side_apply_makes_the_manager_an_owner_of_each_field_that_it_sends() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     scenario
         .apply("one", json!({"data": {"a": "1", "b": "2"}}), false)

@@ -1,7 +1,8 @@
 //! Computes `metadata.managedFields` after a create or an update, directly as JSON text.
 //!
-//! Managed fields are half of an object's values, and most writes change one entry or only its time, so the rest is copied unparsed. Rare
-//! cases (managers of other versions, too many managers, no manager) are left to `track`, which defines the result.
+//! `managedFields` makes up about half of an object's JSON values. Most writes change only one of its entries, or only that entry's time,
+//! so the other entries are copied unparsed. Rare cases (managers of other versions, too many managers, no manager) are left to the general
+//! implementation in `track`, whose result this module must match.
 
 use std::borrow::Cow;
 

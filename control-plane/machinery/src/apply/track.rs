@@ -22,7 +22,7 @@ pub(super) const MAX_UPDATE_MANAGERS: usize = 10;
 /// The manager name of the `managedFields` entry into which the oldest `Update` entries are merged when an object has too many.
 const OLD_ENTRIES_MANAGER: &str = "ancient-changes";
 
-/// Fields that nobody owns: the object's identity and what the server alone sets.
+/// The fields that no field manager ever owns: those that identify the object, and those that only the server sets.
 static STRIPPED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::of_fields(&[
         &["apiVersion"],
@@ -137,8 +137,8 @@ fn after_update(
     Some(list)
 }
 
-/// Returns the `managedFields` list after an update. Ownership tracking never rejects an update: if a conversion fails, the fields of all
-/// managers are compared by their names in the request's version.
+/// Returns the `managedFields` list after an update. Ownership tracking never rejects an update. If the object cannot be converted to the
+/// API version of some field manager, the update is tracked without any conversion, as if all managers had used the request's version.
 fn updated<T: ObjectType>(
     writer: &FieldManager<'_, T>,
     live: &Value,
@@ -181,7 +181,8 @@ fn touch(
     change.touch()
 }
 
-/// Returns the managers from the request's own `managedFields`, if the request may set them and they are valid.
+/// Returns the field managers from `theirs`, the `managedFields` that the client sent in its request. Returns `None` if they are empty or
+/// invalid, or if the request is for a subresource and so may not set them.
 fn from_request(
     writer: &FieldManager<'_, impl ObjectType>,
     theirs: Option<&Value>,
@@ -223,7 +224,8 @@ pub(super) fn tracked(
     Ok(managers)
 }
 
-/// Removes from the manager's set the fields that nobody may own.
+/// Removes the fields that are never tracked in `managedFields` from the fields that `manager` owns. The manager is removed if it then owns
+/// nothing.
 pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
     let Some(owned) = managers.get_mut(manager) else {
         return;
@@ -301,7 +303,7 @@ mod tests {
     }
 
     proptest! {
-            /// The fast path gives the same result as comparing all fields of all managers.
+            /// Checks that the fast path for writes computes the same `managedFields` as a comparison of all fields of all field managers.
             #[test]
             fn fast_path_computes_the_same_managed_fields_as_the_full_comparison(
                 writes in proptest::collection::vec(("[ab]", service()), 2..6),

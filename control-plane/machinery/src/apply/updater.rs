@@ -156,7 +156,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         }
     }
 
-    /// Returns the fields that differ between `live` and `new`, named as in `version`.
+    /// Converts `live` and `new` to the API version `version`, and returns the fields that differ between them in that version.
     fn compare(
         &self,
         live: &Value,
@@ -174,7 +174,9 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok(comparison.without(self.0.reset))
     }
 
-    /// Removes the changed fields from all managers other than `manager`, as far as `may_take` allows.
+    /// Removes the fields that differ between `live` and `new` from the field sets of all managers other than `manager`, and returns the
+    /// comparison of the two objects. Fails with a conflict if another manager would lose a field that `may_take` does not allow to be
+    /// taken.
     fn take(
         &self,
         live: &Value,

@@ -5,12 +5,14 @@
 
 use serde_json::Value;
 
-/// How the API version that a field manager wrote in relates to the API version of the request.
+/// The relation between two API versions of a kind: the one that a field manager used for its write, and the one that the current request
+/// uses.
 #[derive(Clone, Copy, Debug)]
 pub enum OtherVersion<T> {
     /// Objects have the same fields in this version as in the request's.
     Same,
-    /// Objects must be converted to this version, in which they have the given type.
+    /// The field manager's entry is for another API version than the request, so objects must be converted to that version. The value is
+    /// the schema type that they have in that version.
     Converted(T),
     /// The kind no longer has this version, so its managers own nothing.
     Removed,

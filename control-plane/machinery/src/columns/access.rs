@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn role_bindings_and_signing_requests_show_their_columns() {
+    fn table_rows_of_role_bindings_and_signing_requests_have_the_expected_cells() {
         check(
             &BINDING,
             json!({"metadata": {}, "roleRef": {"kind": "Role", "name": "r"}, "subjects": [

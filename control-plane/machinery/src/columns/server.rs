@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn api_service_and_priority_level_rows_show_the_expected_cells() {
+    fn api_service_row_shows_its_availability_and_priority_level_row_shows_its_queuing_limits() {
         check(
             &API_SERVICE,
             json!({"metadata": {}}),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn crd_and_storage_migration_rows_show_their_columns() {
+    fn crd_and_storage_migration_table_rows_have_the_expected_cells() {
         check(
             &CUSTOM_RESOURCE_DEFINITION,
             json!({"metadata": {}, "spec": {"scope": "Cluster", "group": "a.io", "names": {"kind": "A", "shortNames": ["a", "b"]},

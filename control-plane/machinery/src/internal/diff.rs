@@ -113,7 +113,8 @@ impl<'t> Matcher<'t> {
         self.extended(best, a, b)
     }
 
-    /// Extends a run at both ends over equal lines, including those too frequent to start a match.
+    /// Extends `run`, a sequence of lines that are equal in both texts, at both ends for as long as the lines are equal and within the
+    /// ranges `a` and `b`. This also takes in lines that are not used to start a match because they occur too often.
     fn extended(&self, mut run: Run, a: &Range<usize>, b: &Range<usize>) -> Run {
         while run.a > a.start && run.b > b.start && self.a[run.a - 1] == self.b[run.b - 1] {
             (run.a, run.b, run.size) = (run.a - 1, run.b - 1, run.size + 1);
@@ -135,7 +136,8 @@ struct Change {
     b: Range<usize>,
 }
 
-/// Returns the changes between the runs of equal lines, and before the first and after the last.
+/// Returns the ranges of lines in which two texts differ, given the `runs` of lines that are equal in both. `a_end` and `b_end` are the
+/// numbers of lines of the two texts.
 fn changes(runs: &[Run], a_end: usize, b_end: usize) -> Vec<Change> {
     let (mut a, mut b) = (0, 0);
     let end = Run {

@@ -167,7 +167,8 @@ impl Kind {
         self.field_at(label, &[label], absent)
     }
 
-    /// Adds a selectable field whose label differs from its path in the stored form.
+    /// Adds a field that field selectors can use under the name `label`, which differs from the field's path in the stored object. The
+    /// value is read from the first of `paths` that is set and not empty. If there is none, the value is `absent`.
     pub(super) fn field_at(
         mut self,
         label: &'static str,

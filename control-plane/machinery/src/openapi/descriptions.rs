@@ -9,7 +9,7 @@ use crate::versions::lines_of;
 
 static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 
-/// The descriptions of this process's version of Kubernetes, by definition and field.
+/// The OpenAPI descriptions of the built-in types and their fields, for the Kubernetes version that this process serves.
 pub(super) struct Descriptions {
     text: String,
     /// The position of each definition's first line, by definition name.

@@ -321,7 +321,7 @@ fn patch_types(subject: Subject<'_>) -> &'static [&'static str] {
     if subject.is_custom() { &all[..3] } else { all }
 }
 
-/// Adds a request body to the operation, whose schema is the definition `name` of the meta group.
+/// Adds a request body to an OpenAPI operation. The body's schema is the `meta/v1` type `name`.
 fn with_body(mut operation: Value, name: &str, content_types: &[&str], required: bool) -> Value {
     let schema = refer(&format!("{META}{name}"));
     let content: Map<String, Value> = content_types

@@ -196,7 +196,7 @@ fn assert_v2_has_no_dangling_references() {
 }
 
 #[test]
-fn enum_fields_and_list_items_publish_their_values() {
+fn openapi_schemas_list_the_allowed_values_of_enum_fields_and_of_enum_list_items() {
     let core = document("api/v1");
     let of = |name: &str| &core["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")]["properties"];
     assert_eq!(

@@ -7,7 +7,8 @@ use json_patch::jsonptr::Pointer;
 use json_patch::{AddOperation, PatchOperation};
 use serde_json::Value;
 
-/// Translates an operation into its equivalent under strict RFC 6902. Returns `None` if there is nothing to do.
+/// Translates a JSON patch operation that upstream's library accepts into the operation that has the same effect on `object` under strict
+/// RFC 6902. Returns `None` if the operation can be skipped, which is the case for a `test` for null on a missing field.
 pub(super) fn strict<'o>(
     object: &Value,
     operation: &'o PatchOperation,

@@ -67,7 +67,8 @@ impl ProtobufObject {
         &self.bytes
     }
 
-    /// Returns the object's message without the envelope, as a list item. Like the metadata, it is a slice of [`ProtobufObject::bytes`].
+    /// Returns the object's protobuf message without the envelope, which is the form that an item of a list has. Like the object's encoded
+    /// metadata, the message is a slice of [`ProtobufObject::bytes`].
     pub fn message(&self) -> &[u8] {
         let end = self.bytes.len().saturating_sub(TAIL.len());
         &self.bytes[self.message..end]
@@ -127,7 +128,8 @@ fn close(out: &mut Writer, length: usize, api_version: &str, kind: &str) {
     out.put(PROTOBUF_MAGIC);
 }
 
-/// Returns the bytes that precede the items of a protobuf list. `items` is the total size of the items with their heads.
+/// Returns the bytes that precede the items of a protobuf list. `items` is the total size of the encoded items in bytes, including the tag
+/// and length prefix of each.
 pub fn protobuf_list_head(api_version: &str, kind: &str, meta: &ListMeta, items: usize) -> Bytes {
     let meta = serde_json::to_vec(meta).unwrap_or_default();
     let meta = Json::parse(&meta).unwrap_or(Json::Null);

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borrowed_json_round_trips() {
+    fn json_parsed_without_copying_serializes_back_to_the_same_text() {
         let text =
             r#"{"a":[1,-2,18446744073709551615,1.5,true,null],"b\n":"é\"","c":{"d":{},"e":[]}}"#;
         let json = Json::parse(text.as_bytes()).expect("JSON");

@@ -3,13 +3,13 @@
 use crate::schema::{Definition, DefinitionForm, Schema, TypeId};
 use crate::versions::PerVersion;
 
-/// The maximum number of fields in one definition.
+/// The maximum number of fields that one type definition in the API schema may have.
 pub(super) const FIELDS_LIMIT: usize = 64;
 
 /// One entry in the layout of a protobuf message: a field or an embedded struct.
 #[derive(Debug)]
 pub(super) enum Slot {
-    /// An index into the fields of the type's schema definition.
+    /// An ordinary field of the message. It holds the field's index among the fields of the type's schema definition.
     Field(u8),
     /// An embedded struct, whose fields JSON inlines into the outer struct.
     Inlined(u16, Box<[Slot]>),
@@ -19,7 +19,8 @@ pub(super) enum Slot {
 #[derive(Debug, Default)]
 pub(super) struct Layout {
     pub(super) slots: Box<[Slot]>,
-    /// The type of the schema alternative, if this definition is a union of a schema and something else.
+    /// The type ID of `JSONSchemaProps`, if this definition is a union that holds either a JSON schema or another value, as
+    /// `JSONSchemaPropsOrBool` does.
     pub(super) schema: Option<TypeId>,
 }
 
@@ -68,8 +69,9 @@ fn of(schema: &Schema, definition: &Definition) -> Layout {
     }
 }
 
-/// Builds the slots of a message from its fields, each given with its path of field numbers. The paths must be sorted and share their first
-/// `depth` numbers.
+/// Builds the layout entries of a protobuf message, one for each field or embedded struct. Each element of `locations` holds the path of
+/// field numbers that leads to a field, and that field's index in the schema definition. The paths must be sorted, and must have the same
+/// first `depth` numbers.
 fn slots(locations: &[(Vec<u16>, u8)], depth: usize) -> Box<[Slot]> {
     let groups = locations.chunk_by(|(a, _), (b, _)| a[depth] == b[depth]);
     let slot = |group: &[(Vec<u16>, u8)]| match group {

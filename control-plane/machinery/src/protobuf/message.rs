@@ -232,7 +232,8 @@ impl<'s> Walk<'s> {
         Ok(Some(Value::Object(object)))
     }
 
-    /// Decodes a value of a free-form type, which is either raw JSON bytes or one of the two alternatives of a union.
+    /// Decodes a protobuf message whose JSON form is not a fixed struct. The message either holds raw JSON bytes, or is a union such as
+    /// `JSONSchemaPropsOrBool`, which holds one of two alternatives.
     fn any(
         &self,
         definition: &Definition,
@@ -334,8 +335,8 @@ fn find<'d>(definition: &'d Definition, location: &[u64], number: u64) -> Found<
     result
 }
 
-/// Returns the protobuf field numbers of the embedded structs whose field `field` is inlined into the outer type in JSON. The number 0
-/// stands for a struct that is not present in the protobuf message.
+/// Returns the protobuf field numbers that lead to `field` through embedded Go structs, outermost first. JSON inlines the fields of these
+/// structs into the outer type, whereas protobuf nests them. The number 0 stands for a struct that is not present in the protobuf message.
 fn inlined_path(field: &Field) -> impl Iterator<Item = u64> {
     let steps = field.inlined.into_iter().flat_map(|path| path.split(','));
     steps.filter_map(|step| step.rsplit_once(':')?.1.parse().ok())

@@ -30,8 +30,8 @@ const MAX_ADDED_FIELDS: usize = 50_000;
 /// Whether a decoded value is a complete object or a partial one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A whole object. Nulls and empty optional fields are removed, and zero values that Go always writes are added, so that equal objects
-    /// have equal values (`resources: {}`, no `hostNetwork: false`).
+    /// The value is a whole object, and is normalized so that equal objects have equal JSON values. Nulls and empty optional fields are
+    /// removed, such as `hostNetwork: false`. The zero values that upstream's Go encoder always writes are added, such as `resources: {}`.
     Complete,
     /// A part of an object (an apply configuration). Every field that it sets is kept, including nulls and zero values.
     Partial,

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_declared_defaults_are_applied() {
+    fn defaulting_from_the_schema_fills_only_fields_that_declare_a_default() {
         check(
             ("", "v1", "Service"),
             json!({"spec": {"ports": [{"port": 80}, {"port": 53, "protocol": "UDP"}]}}),

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-/// The maximum number of empty fields recorded for one object. A rejection shows only a few.
+/// The maximum number of empty lists and maps whose removal during decoding is recorded for one object. The record is used to validate the
+/// object as it was sent, and a validation error shows only a few of them.
 pub(super) const MAX_EMPTY_FIELDS: usize = 100;
 
 /// The location of an empty list or map that decoding removed.
@@ -48,8 +49,9 @@ impl EmptyField {
         Some((holder?.as_object_mut()?, &**last))
     }
 
-    /// Puts back an empty list or map that decoding has dropped from `object`, if the field is still unset. In an update it does so only if
-    /// the field had a value in `old`, because otherwise the field has not changed.
+    /// Restores this field in `object` as an empty list or map, after decoding has dropped it for being empty. A field that has been set
+    /// since then is left alone. In an update, the field is restored only if it had a value in `old`, because otherwise the update has not
+    /// changed it.
     pub fn put_back(&self, object: &mut Value, old: Option<&Value>) {
         if old.is_some_and(|old| !self.is_filled(old)) {
             return;
@@ -66,8 +68,8 @@ impl EmptyField {
         }
     }
 
-    /// Removes this list or map from `object` again, after it was put back as an empty value. It does nothing if the field is no longer
-    /// empty.
+    /// Removes this empty list or map from `object`. Decoding drops empty fields, and they are put back only while the object is validated;
+    /// this method drops the field again afterwards. It does nothing if the field is no longer empty.
     pub fn take_out(&self, object: &mut Value) {
         if let Some((map, name)) = self.holder(object)
             && map.get(name).is_some_and(is_empty)
@@ -101,7 +103,7 @@ mod tests {
     use crate::schema::{Form, Schema, decode_reporting_empty};
 
     #[test]
-    fn empty_fields_sent_by_a_client_are_restored_for_validation() {
+    fn empty_lists_and_maps_that_decoding_dropped_can_be_put_back_for_validation() {
         let schema = Schema::global();
         let id = schema.kind("", "v1", "Pod").expect("a kind");
         let mut object = json!({"metadata": {"labels": {}}, "spec": {"volumes": [], "containers": [

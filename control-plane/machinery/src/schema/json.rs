@@ -1,7 +1,7 @@
-//! Parses JSON from the network, detecting duplicate fields and reporting syntax errors with Go's messages.
+//! Parses JSON from the network, detecting duplicate fields and reporting syntax errors with the messages of Go's JSON decoder.
 //!
-//! It is here because clients compare the API's messages, and because a duplicate is lost once the value is built. It uses no schema. The
-//! duplicates reported for one document are limited, however many it has.
+//! Xebec needs its own parsing code because clients compare the API's error messages, and because a duplicate field can no longer be seen
+//! once the value is built. It uses no schema. The number of duplicates that are reported for one document is limited.
 
 mod order;
 mod syntax;
@@ -84,7 +84,7 @@ const INITIAL_MEMBERS: usize = 16;
 struct Builder {
     /// The paths of duplicate fields. A path is assembled only when the parser leaves a subtree that has duplicates.
     duplicates: Vec<String>,
-    /// The number of values that the document may still contain.
+    /// The number of further JSON values that may be parsed before the document exceeds the limit on its number of values.
     left: usize,
     /// A stack of the members parsed so far for the JSON objects that are still open, whose maps are not allocated yet. The members of the
     /// innermost object are last.

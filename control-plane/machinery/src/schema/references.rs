@@ -17,7 +17,8 @@ pub enum Referent {
     ResourceClaim,
 }
 
-/// The words that mark a field as a reference, each with the kind that it refers to. The first match wins.
+/// The words in a field's name that mark the field as a reference to another object, each with the kind of that object. If several words
+/// match, the first in this list wins.
 const FIELD_NAMES: [(&str, Referent); 6] = [
     ("secret", Referent::Secret),
     ("configMap", Referent::ConfigMap),
@@ -28,8 +29,9 @@ const FIELD_NAMES: [(&str, Referent); 6] = [
 ];
 /// The reference types that can refer to any kind of object. The name of the field that holds one determines the kind.
 const PLAIN_REFERENCES: [&str; 2] = ["LocalObjectReference", "ObjectReference"];
-/// The types in which the names of other objects are not treated as references, and so grant no access to those objects. These types only
-/// record what a claim was used for, and anyone who may write a pod's status can set them.
+/// The schema types whose fields name other objects but are not treated as references to them, so that they grant no access to those
+/// objects. These types only record in a pod's status what a ResourceClaim was used for, and anyone who may write the pod's status can set
+/// them.
 const REPORTS: [&str; 1] = ["NodeAllocatableResourceClaimStatus"];
 
 /// The fields through which objects of one type refer by name to objects of one other kind.
@@ -42,9 +44,11 @@ struct Step {
     field: &'static str,
     /// The sibling field that holds the namespace of the referenced object, if there is one.
     namespace: Option<&'static str>,
-    /// Whether the field is a map, whose keys are not field names.
+    /// Whether the field is a map. If so, references are searched for in each of the map's values, and its keys are not treated as field
+    /// names.
     is_map: bool,
-    /// The steps below this field, sorted by field name. Empty if the field itself holds the name.
+    /// The nested fields that hold, or lead to, the name of a referenced object, sorted by field name. Empty if this field itself holds
+    /// such a name.
     below: Box<[Step]>,
 }
 
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn reference_fields_match_those_of_upstream_visitors() {
+    fn fields_that_refer_to_secrets_and_other_objects_are_the_same_as_upstreams() {
         let check = |kind: &str, referent: Referent, expect: &[&str]| {
             let mut expect = expect.to_vec();
             expect.sort_unstable();
@@ -344,7 +348,8 @@ mod tests {
         ("SecretReference", "namespace"),
     ];
 
-    /// Returns all fields reachable from the root types, each with its description.
+    /// Returns all fields that are reachable from the types Pod and PersistentVolume. Each is given as the name of its type, its own name
+    /// and its description.
     fn fields() -> BTreeSet<(&'static str, &'static str, String)> {
         let schema = Schema::global();
         let mut text = String::new();
@@ -427,8 +432,9 @@ mod tests {
         })
     }
 
-    /// Returns, as `Type.field`, each of `fields` whose name or description suggests a reference to another object, but that is neither in
-    /// `visited` nor listed in `NAME_NONE`.
+    /// Returns the fields that seem to refer to another object, going by their name or description, but that the search for references has
+    /// missed. These are the `fields` that are neither in `visited` nor among the known exceptions in `NAME_NONE`. Each is formatted as
+    /// `Type.field`.
     fn forgotten(
         fields: &BTreeSet<(&'static str, &'static str, String)>,
         visited: &BTreeSet<(&'static str, &'static str)>,

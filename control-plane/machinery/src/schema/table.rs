@@ -1,13 +1,20 @@
-//! Parses the generated table into its in-memory form.
+//! Parses the generated table of the built-in API types into an in-memory `Schema`.
 //!
-//! One line per definition, `T name form kind… [U=unions] [untyped]`, where form is `-`, `atomic`, `granular`, `any`,
-//! `empty` or `scalar` and a kind is `group/version/kind`; then one line per field, `F name type flags attribute…`.
-//! Types: `s` string, `b` bytes, `t` bool, `i` int32, `l` int64, `d` double, `q` Quantity, `x` IntOrString, `T` Time,
-//! `M` MicroTime, `@n` the n-th definition, `[` list of, `{` map of, `*` an untyped object. Flags: `r` required,
-//! `p` pointer, `o` omitempty, `z` omitzero, `d` zero default. Attributes: `D=` default, `L=` list type and keys,
-//! `M=` map type, `S=` patch strategy, `K=` merge key, `N=` protobuf number, `V=` inlined from, `G=` Go type, `F=` feature gate.
-//! A line may hold for some versions only (`versions/lines.rs`); n counts the names of all versions.
-//! The text stays in memory: every name is a slice of it. The table is compiled in, so a malformed one is a bug.
+//! Each type definition is one line, `T name form kind… [U=unions] [untyped]`. The form is `-`, `atomic`, `granular`, `any`, `empty` or
+//! `scalar`, and a kind is written as `group/version/kind`. The definition is followed by one line for each of its fields, `F name type
+//! flags attribute…`.
+//!
+//! The field types are `s` string, `b` bytes, `t` bool, `i` int32, `l` int64, `d` double, `q` Quantity, `x` IntOrString, `T` Time, `M`
+//! MicroTime, `@n` the n-th definition, `[` list of, `{` map of, and `*` an untyped object.
+//!
+//! The flags are `r` required, `p` pointer, `o` omitempty, `z` omitzero, and `d` zero default.
+//!
+//! The attributes are `D=` default, `L=` list type and keys, `M=` map type, `S=` patch strategy, `K=` merge key, `N=` protobuf number, `V=`
+//! inlined from, `G=` Go type, and `F=` feature gate.
+//!
+//! A line may apply to only some Kubernetes versions (see `versions/lines.rs`). The number in `@n` counts the definitions of all versions.
+//! The table's text stays in memory, because every name is a slice of it. The table is compiled into the binary, so a malformed table is a
+//! bug.
 
 use std::io::Read;
 
@@ -74,7 +81,7 @@ impl Builder {
         schema
     }
 
-    /// Assigns the fields parsed so far to the last definition.
+    /// Ends the type definition that is being parsed from the schema table, by assigning it the fields that were parsed since it began.
     fn close(&mut self) {
         if let Some(last) = self.definitions.last_mut() {
             last.fields = std::mem::take(&mut self.fields).into();
@@ -233,7 +240,8 @@ impl Builder {
     }
 }
 
-/// Marks every definition from which a declared default can be reached. References between types may form cycles.
+/// Sets `defaults_below` on every schema definition that has a field with a declared default, either directly or in a nested type.
+/// References between types may form cycles.
 fn mark_defaults(schema: &mut Schema) {
     let mut changed = true;
     while changed {

@@ -26,7 +26,7 @@ pub enum TimeError {
     Extra { value: String, rest: String },
 }
 
-/// Parses RFC 3339 as strictly as Go does.
+/// Parses an RFC 3339 timestamp, accepting the same input as Go's `time.Parse`.
 pub fn parse_time(value: &str) -> Result<Timestamp, TimeError> {
     Parser::new(value, LAYOUT).parse()
 }

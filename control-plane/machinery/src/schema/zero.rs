@@ -28,7 +28,8 @@ pub(super) fn zero(schema: &Schema, ty: Type) -> Value {
 }
 
 impl Schema {
-    /// Returns the value that Go's encoder writes for an unset field of a definition, if it writes one.
+    /// Returns the JSON value that upstream's Go encoder writes for `field` of the type `id` when the field is unset. Returns `None` if the
+    /// encoder omits the unset field.
     pub fn unset(&self, id: TypeId, field: &str) -> Option<Value> {
         let definition = self.definition(id);
         let mut always = definition.always_encoded.iter();
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_list_is_omitted_or_set_to_null_depending_on_its_field() {
+    fn empty_list_is_omitted_unless_upstream_always_encodes_its_field_which_makes_it_null() {
         let schema = Schema::global();
         let group = "rbac.authorization.k8s.io";
         let id = schema.kind(group, "v1", "ClusterRole").expect("a kind");

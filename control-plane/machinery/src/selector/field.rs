@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn field_selector_matches_objects() {
+    fn field_selector_matches_an_object_only_if_all_selected_fields_have_the_required_values() {
         let table = KindTable::builtin();
         let pod = json!({"metadata": {"name": "web", "namespace": "prod"}, "spec": {"nodeName": "n1"}, "status": {}});
         for (selector, expected) in [

@@ -18,11 +18,11 @@ pub struct Requirement {
 }
 
 impl Requirement {
-    /// Creates a requirement after validating its key, its values and their number.
+    /// Creates a requirement after validating its key, its values and the number of values.
     ///
     /// # Errors
     ///
-    /// Returns all violations in one of upstream's aggregate messages.
+    /// Returns all violations in one message, formatted like upstream's aggregate errors.
     pub fn new(
         key: String,
         operator: Operator,

@@ -76,8 +76,8 @@ impl FieldErrorType {
     }
 }
 
-/// The text with which an error displays a rejected value. For a whole list or object it is built from a reference, so that the part that
-/// is not shown is never copied.
+/// The text with which an error displays a rejected value. A list or object is formatted from a borrowed value, so that the part which is
+/// cut off from the text is never copied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShownValue(String);
 

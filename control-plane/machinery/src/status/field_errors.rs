@@ -1,4 +1,4 @@
-//! The validation errors of one object, up to the size that a response reports.
+//! The list of one object's validation errors. The list stops growing once it reaches the maximum size that a response reports.
 //!
 //! The limit is needed because an object as large as a request can have an error for every few bytes, each with a long message.
 

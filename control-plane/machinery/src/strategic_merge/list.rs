@@ -154,8 +154,9 @@ fn unique(original: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
         .collect()
 }
 
-/// Applies the patch elements that are directives. `$patch: delete` removes the elements with its merge key, and `$patch: replace` anywhere
-/// makes the rest of the patch the whole list.
+/// Applies the elements of `patch` that are directives, and returns the resulting list together with the patch elements that remain to be
+/// merged. `$patch: delete` removes the elements of `original` that have the same merge key value. `$patch: replace`, at any position,
+/// replaces the whole list with the patch's other elements.
 fn special_elements(
     mut original: Vec<Value>,
     patch: Vec<Value>,

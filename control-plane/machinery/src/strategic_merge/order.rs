@@ -1,5 +1,5 @@
-//! The order of merged lists. Elements that the patch lists follow the patch's order, and elements that only the server has keep their
-//! positions among them as far as possible.
+//! The order of the elements in a list after a strategic merge patch. Elements that appear in the patch follow the patch's order. Elements
+//! that are only in the stored object keep their positions relative to the others as far as possible.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -109,8 +109,11 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// Sorts a list by the optional rank that is paired with each element. The result is that of an insertion sort with upstream's comparison:
-/// an element without a rank moves before all elements that precede it, and an element with a rank moves before those without one.
+/// Sorts a list by the optional rank that is paired with each element. If all elements have a rank, this is a stable sort by rank.
+///
+/// Otherwise the result is that of an insertion sort with upstream's comparison, which treats an element as less than another whenever
+/// either of the two has no rank. So an element without a rank is inserted at the very front. An element with a rank moves towards the
+/// front past elements that have no rank or a higher one.
 fn sort_by_rank(list: &mut Vec<(Option<usize>, Value)>) {
     if list.iter().all(|(rank, _)| rank.is_some()) {
         list.sort_by_key(|(rank, _)| *rank);
@@ -268,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sort_by_rank_orders_elements_without_a_rank_as_upstreams_insertion_sort_does(ranks in proptest::collection::vec(proptest::option::of(0usize..8), 0..20)) {
+        fn sort_by_rank_matches_upstreams_insertion_sort_even_if_some_elements_have_no_rank(ranks in proptest::collection::vec(proptest::option::of(0usize..8), 0..20)) {
             let mut list: Vec<_> = ranks.iter().enumerate().map(|(n, rank)| (*rank, Value::from(n))).collect();
             let mut model = list.clone();
             sort_by_rank(&mut list);

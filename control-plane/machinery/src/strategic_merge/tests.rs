@@ -86,7 +86,7 @@ fn lists_merge_by_key() {
 }
 
 #[test]
-fn order_of_server_only_elements_is_kept() {
+fn list_elements_that_the_patch_does_not_mention_keep_their_relative_order() {
     let named = |names: &str| {
         Value::from(
             names

@@ -17,7 +17,8 @@ pub(crate) fn all_lines(
     })
 }
 
-/// Returns the lines of `table` that apply to the Kubernetes version `version`.
+/// Returns the lines of the generated text `table` that apply to the Kubernetes version `version`. A line may begin with version bounds
+/// such as `>=37` or `<=36`, which are removed from the result.
 pub(crate) fn lines_of(table: &str, version: KubernetesVersion) -> impl Iterator<Item = &str> {
     all_lines(table, version).filter_map(|(line, holds)| holds.then_some(line))
 }

@@ -20,7 +20,8 @@ pub(super) struct FieldPaths<L>(Vec<(&'static str, Step<L>)>);
 #[derive(Debug)]
 enum Step<L> {
     Selected(L),
-    /// The path continues into a field that holds a struct or a list of structs. The value holds the remaining paths.
+    /// The path continues into a field that holds a struct or a list of structs. This variant holds the remaining parts of the paths,
+    /// relative to that struct.
     Struct(FieldPaths<L>),
     /// A step into a field that holds a map of structs.
     Map(FieldPaths<L>),
@@ -67,7 +68,8 @@ impl<L: Copy> FieldPaths<L> {
         Self(steps)
     }
 
-    /// Calls `found` with the label of each selected field that is set in `value`.
+    /// Follows these paths in `value`. For each field at the end of a path that is set, calls `found` with the tag that was attached to
+    /// that field.
     pub(super) fn find(&self, value: &Value, found: &mut impl FnMut(L)) {
         let holder = match value {
             Value::Object(holder) => holder,
@@ -87,7 +89,8 @@ impl<L: Copy> FieldPaths<L> {
         }
     }
 
-    /// Removes from `value` each field at one of these paths for whose tag `removes` returns true.
+    /// Removes selected fields from `value`. Each path in `self` leads to a field and carries a tag of the type `L`. The field is removed
+    /// if `removes` returns true for that tag.
     pub(super) fn remove(&self, value: &mut Value, removes: &impl Fn(L) -> bool) {
         let holder = match value {
             Value::Object(holder) => holder,

@@ -45,14 +45,14 @@ fn autoscaler(minimum: u32, condition: Value) -> Value {
 }
 
 #[test]
-fn table_lines_apply_only_to_their_range_of_kubernetes_versions() {
+fn table_line_with_a_version_prefix_applies_only_to_that_range_of_kubernetes_versions() {
     let table = "a\n<=36 b\n>=37 c\n>=37 <=37 d\n>=38 e\n";
     let of = |features: Features| lines_of(table, features.version()).collect::<String>();
     assert_eq!([of(OLD), of(NEW)], ["ab", "acd"]);
 }
 
 #[test]
-fn field_of_a_later_version_is_unknown() {
+fn field_added_in_a_later_kubernetes_version_is_reported_as_unknown() {
     for (features, unknown) in [(OLD, 1), (NEW, 0)] {
         let mut pod = pod(json!({"volumes": [{"emptyDir": {"mode": 448}}]}));
         let (schema, id) = (Schema::of(features.version()), type_of(&pod));
@@ -106,7 +106,7 @@ fn disabled_fields_are_dropped_unless_the_old_object_uses_their_feature() {
 }
 
 #[test]
-fn fields_of_a_disabled_feature_are_dropped_even_if_the_old_object_uses_another_one() {
+fn fields_of_a_disabled_feature_are_dropped_if_the_old_object_uses_only_another_feature() {
     let old = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let mut written = old.clone();
     written["spec"]["schedulingGroup"] = json!({"podGroupName": "g"});
@@ -115,7 +115,7 @@ fn fields_of_a_disabled_feature_are_dropped_even_if_the_old_object_uses_another_
 }
 
 #[test]
-fn fields_that_a_version_lacks_are_reported_unless_they_are_system_set_or_defaults() {
+fn fields_missing_from_a_kubernetes_version_are_reported_unless_server_set_or_at_defaults() {
     let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes (1)"}]);
     let policy = object(
@@ -152,7 +152,7 @@ fn fields_that_a_version_lacks_are_reported_unless_they_are_system_set_or_defaul
 }
 
 #[test]
-fn system_set_fields_of_a_later_version_are_removed_from_stored_objects() {
+fn server_set_fields_of_a_newer_kubernetes_version_are_removed_from_stored_objects() {
     let stored = autoscaler(1, json!({"observedGeneration": 1}));
     for (features, expected) in [(OLD, autoscaler(1, json!({}))), (NEW, stored.clone())] {
         let mut read = stored.clone();

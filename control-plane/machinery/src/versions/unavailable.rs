@@ -31,9 +31,9 @@ const GROUPS_WITH_CEL: [&str; 3] = [
 /// The endings of the paths of fields that hold CEL.
 const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 
-/// Returns the paths of the object's fields that would not work under `features`, because the version lacks them or their value, or their
-/// gate is off. Fields that only the system sets, and the defaults of features, are left out. [`Kind::is_served`] checks whether the kind
-/// itself is served.
+/// Returns the paths of the object's fields that would not work under `features`. A field does not work if that Kubernetes version lacks
+/// the field or its value, or if the field's feature gate is off. The result omits fields that only the system sets, and default values
+/// that a feature sets in every object. [`Kind::is_served`] checks whether the kind itself is served.
 pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<String> {
     search(kind, object, features).found
 }

@@ -28,8 +28,8 @@ pub use candidates::Wanted;
 const CLAIM_LIMIT: usize = 32;
 /// The maximum number of devices for one pod. The search recurses once for each device.
 const POD_LIMIT: usize = 512;
-/// The number of search steps that the device allocator may take per second of `filterTimeout`. Other pods wait during the search, so this
-/// many steps take far less than a second.
+/// The number of search steps that the device allocator is granted for each second of `filterTimeout`. The number is deliberately low,
+/// because other pods wait during the search: this many steps actually take far less than a second.
 const STEPS_PER_SECOND: f64 = 500_000.0;
 /// The number of search steps between two checks of the deadline.
 const STEPS_PER_CLOCK_READ: u64 = 4096;
@@ -77,7 +77,8 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Creates the step budget for `timeout`. Zero means no limit.
+    /// Creates the budget of search steps for allocating one pod's devices. It allows as many steps as are expected to fit into `timeout`.
+    /// A `timeout` of zero means no limit.
     pub fn new(timeout: Duration) -> Self {
         let timeout = if timeout.is_zero() {
             Duration::MAX
@@ -113,7 +114,8 @@ pub enum Outcome {
     /// The search succeeded, with one allocation for each claim.
     Allocated(Vec<AllocationResult>),
     NoDevices,
-    /// No combination was found, and an invalid pool, which its driver must correct, was skipped.
+    /// No combination of devices satisfies the claims, and the search skipped at least one invalid device pool. The pool's driver must
+    /// correct that pool.
     InvalidPools,
 }
 

@@ -19,13 +19,14 @@ use super::usage::Usage;
 /// The lock that serializes the scheduler's own reservations and deallocations of one claim.
 pub type WriteLock = Arc<tokio::sync::Mutex<()>>;
 
-/// A shared cell that holds the resourceVersion of the ResourceClaim on which the scheduler's write of an allocation was based, once such a
-/// write has been sent.
+/// A shared cell that is set once the scheduler has sent the write of an allocation to a ResourceClaim. It holds the claim's
+/// resourceVersion on which that write was conditional.
 #[derive(Clone, Debug, Default)]
 pub struct Sent(Arc<AtomicU64>);
 
 impl Sent {
-    /// Records that an allocation is being sent against this version of the claim. Call it before making the request.
+    /// Records the resourceVersion of `claim`, on which the scheduler's next write of an allocation is based. It must be called before that
+    /// request is sent.
     pub fn on_top_of(&self, claim: &ResourceClaim) {
         self.0.store(version(claim), Ordering::SeqCst);
     }

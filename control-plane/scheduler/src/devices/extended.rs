@@ -14,7 +14,7 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
-/// The maximum length of a `generateName` that the API server keeps.
+/// The maximum number of characters of a `generateName` prefix that the API server uses in a generated name. It truncates a longer prefix.
 const PREFIX_LIMIT: usize = 58;
 
 /// The mappings from each container's extended resources to the claim requests that serve them.

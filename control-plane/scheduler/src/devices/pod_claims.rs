@@ -236,7 +236,8 @@ impl<'a> PodClaims<'a> {
         }
     }
 
-    /// Returns whether any request has alternatives, so that nodes can differ in which of them they satisfy.
+    /// Returns whether an unallocated claim of the pod has a request with alternatives (`firstAvailable`). Nodes can then differ in which
+    /// alternative they satisfy.
     pub fn have_preferences(&self) -> bool {
         let open = self
             .claims

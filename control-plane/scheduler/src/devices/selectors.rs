@@ -14,15 +14,19 @@ use super::allocator::Steps;
 use super::inventory::Offer;
 use super::usage::amount;
 
-/// The maximum number of cached expressions, both as compiled programs and in each slice's results. Exceeding it clears the cache.
+/// The maximum number of CEL device selector expressions in a cache. It applies to the cache of compiled programs, and to each
+/// ResourceSlice's cache of evaluation results. A cache that would exceed it is cleared.
 const EXPRESSIONS_LIMIT: usize = 64;
 /// The fixed cost, in search steps, of evaluating an expression for one device.
 const STEPS_PER_DEVICE: u64 = 20;
-/// The cost, in search steps, of parsing and checking one byte of an expression.
+/// The number of steps that parsing and type-checking one byte of a CEL selector expression takes from the device allocator's search
+/// budget. That budget limits the work of finding devices for a pod.
 const STEPS_PER_BYTE: u64 = 5;
-/// The number of expression bytes whose hashing costs one search step.
+/// The number of bytes of a CEL selector expression that can be hashed for one step of the device allocator's search budget. That budget
+/// limits the work of finding devices for a pod.
 const BYTES_PER_STEP: u64 = 100;
-/// The number of CEL evaluation steps that count as one search step.
+/// The number of CEL evaluation steps that count as one step of the device allocator's search budget. That budget limits the work of
+/// finding devices for a pod.
 const CEL_STEPS_PER_STEP: u64 = 20;
 /// The limit on the total size of the compiled regular expressions in the cached CEL programs. The size is measured in the steps that
 /// compiling them took, and the limit corresponds to about 25 MB.

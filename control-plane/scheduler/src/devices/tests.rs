@@ -1,4 +1,5 @@
-//! Tests that schedule pods with ResourceClaims as the scheduler does. The tasks write to a fake API backed by a map.
+//! Tests that schedule pods with ResourceClaims as the scheduler does. The plugins' asynchronous tasks write the claims to a fake API that
+//! is backed by a map.
 
 mod choices;
 mod random;

@@ -155,7 +155,7 @@ fn extender_rejections_and_errors_are_reported_on_the_pod() {
 }
 
 #[test]
-fn extender_chooses_among_the_preemption_victims() {
+fn extender_chooses_the_preemption_node_and_may_name_only_victims_on_that_node() {
     let only = |uid: &str| json!({"NodeNameToMetaVictims": {"b": {"Pods": [{"UID": uid}]}}});
     for (response, expected) in [
         (only("on-b"), "nominated b"),

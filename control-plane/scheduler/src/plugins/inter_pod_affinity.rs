@@ -45,7 +45,8 @@ struct PreFilterState<'a> {
     near: Vec<Domains>,
     /// For each required anti-affinity term, the number of matching pods in each topology domain.
     far: Vec<Domains>,
-    /// The required anti-affinity terms of existing pods that select the incoming pod, each with the counts of those pods.
+    /// The required anti-affinity terms of existing pods that select the incoming pod. Each term comes with the number of existing pods
+    /// that have it, per topology domain.
     unwelcome: Vec<(Term, Domains)>,
 }
 

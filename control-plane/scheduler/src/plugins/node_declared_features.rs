@@ -9,7 +9,8 @@ use crate::framework::{Cycle, PreFilterResult, Rejection};
 /// A function that returns whether a pod needs a certain node feature.
 type Needs = fn(&PodSpec) -> bool;
 
-/// The features that matter for scheduling, by the names under which nodes declare them.
+/// The node features that matter for scheduling. Each entry has the name under which nodes declare the feature, and a function that returns
+/// whether a pod needs it.
 const FEATURES: [(&str, Needs); 2] = [
     ("RestartAllContainersOnContainerExits", |spec| {
         let containers = spec

@@ -1,5 +1,5 @@
-//! NodeName: a pod that sets `nodeName` may run only on that node. (Bound pods never reach this filter; it is for pods that are
-//! re-examined.)
+//! NodeName: a pod that sets `nodeName` may run only on that node. Pods that are already bound never reach this filter, so it matters only
+//! when a pod is evaluated again.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodename`.
 

@@ -22,8 +22,8 @@ const NO_LABEL: &str =
     "node(s) didn't match pod topology spread constraints (missing required label)";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// Returns the pod's hard or soft spread constraints. A pod without any gets the profile's defaults, which select the pods of its Services
-/// and owner.
+/// Returns the pod's hard topology spread constraints if `is_hard` is set, and otherwise its soft ones. A pod without any constraints gets
+/// the defaults of its scheduling profile. Those apply to the pods that are selected by the pod's Services and by its owning controller.
 fn constraints(cycle: Cycle<'_>, is_hard: bool) -> Vec<Cow<'_, Constraint>> {
     let Cycle { pod, cluster, args } = cycle;
     if !pod.spread.is_empty() {
@@ -188,8 +188,9 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     }))
 }
 
-/// Scores a node by the number of matching pods in its domains, where fewer is better. Topology keys with many values weigh more, since
-/// each of their domains has few pods. Ignored nodes get a negative score.
+/// Returns a function that scores a node by the number of matching pods in the node's topology domains, where fewer is better. Topology
+/// keys with many values weigh more, since each of their domains has few pods. A node that is ignored because it lacks a topology label
+/// gets a negative score.
 pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let Cycle { pod, cluster, args } = cycle;
     let constraints = constraints(cycle, false);

@@ -47,8 +47,8 @@ impl Budgets {
         }
     }
 
-    /// Splits pods that would be evicted in this order into those whose eviction violates a budget and the rest. Both lists keep their
-    /// order.
+    /// Splits `pods`, which are given in eviction order, into two lists: the pods whose eviction would violate a PodDisruptionBudget, and
+    /// the remaining pods. Both lists keep the given order.
     pub fn part(&self, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
         let mut left = HashMap::new();
         pods.into_iter()

@@ -1,4 +1,5 @@
-//! Pods that are nominated for a node whose victims are still terminating.
+//! Tracks the pods that have preempted other pods and are nominated for a node, while the preempted pods on that node are still
+//! terminating.
 //!
 //! Upstream: `pkg/scheduler/backend/queue/nominator.go`.
 

@@ -257,7 +257,7 @@ fn preemption_respects_disruption_budgets_where_possible() {
 }
 
 #[test]
-fn pods_that_violate_anti_affinity_or_spread_are_preempted() {
+fn pods_that_block_the_preemptors_anti_affinity_or_topology_spread_are_preempted() {
     let anti_affinity =
         json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
     let anti_affinity = json!({"spec": {"affinity": {"podAntiAffinity":
@@ -280,7 +280,7 @@ fn pods_that_violate_anti_affinity_or_spread_are_preempted() {
 }
 
 #[test]
-fn a_nominated_pod_preempts_no_further_pods() {
+fn a_pod_does_not_preempt_again_while_a_victim_on_its_nominated_node_is_terminating() {
     let pods = ["1.1 low 3", "2.1 low 3"];
     let never = json!({"spec": {"preemptionPolicy": "Never"}});
     let why = "not eligible due to preemptionPolicy=Never.";

@@ -46,8 +46,10 @@ impl<'a> Candidate<'a> {
         })
     }
 
-    /// Returns the key by which candidates are compared, where less is better: the violated budgets, the highest victim priority, the sum
-    /// of the victims' priorities, their number, and finally the latest start of the most important victim.
+    /// Returns the key by which the candidate nodes for a preemption are compared. The node with the lowest key is preferred.
+    ///
+    /// The key consists of the number of violated PodDisruptionBudgets, the highest victim priority, the sum of the victims' priorities,
+    /// the number of victims, and the start time of the most important victim. For the start time, later is better.
     pub fn harm(&self) -> (usize, i32, i64, usize, Reverse<Age>) {
         let first = &self.victims[0];
         // Counted from the lowest priority that there is, or many pods below 0 would weigh less than few.

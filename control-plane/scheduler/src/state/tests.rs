@@ -308,7 +308,7 @@ fn forgetting_an_assumed_pod_keeps_a_newer_pod_with_the_same_name() {
 }
 
 #[test]
-fn equal_nodes_are_chosen_round_robin() {
+fn nodes_with_equal_scores_are_chosen_round_robin() {
     let large = json!({"status": {"allocatable": {"memory": "1000Gi", "pods": "100"}}});
     let nodes = ["a", "b", "c"].map(|name| node(name, "1000", large.clone()));
     let small = json!({"containers": [{"name": "c"}]});
@@ -344,7 +344,7 @@ fn assigning_a_pod_requeues_pods_blocked_by_affinity_but_not_by_anti_affinity() 
 }
 
 #[test]
-fn names_of_nodes_that_are_gone_are_forgotten() {
+fn topology_domains_of_removed_nodes_do_not_accumulate() {
     let mut state = state(&[]);
     let mut domains = || {
         let name = format!("n{}", state.cluster.version());

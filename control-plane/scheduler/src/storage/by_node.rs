@@ -11,7 +11,8 @@ use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// A label key that a node must have, with its acceptable values. Objects are indexed under it.
+/// A label key with a list of values, one of which a node must have to reach a storage object such as a volume. The object is indexed under
+/// this key and these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor<'a> {
     label: &'a str,

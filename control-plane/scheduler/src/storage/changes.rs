@@ -25,7 +25,7 @@ use crate::event_handlers::EventHandlers;
 pub enum Requeue {
     Nobody,
     UsersOf(ObjectKey),
-    /// All pods that wait for a storage event.
+    /// Requeues all pods that are waiting for a change of claims, volumes or other storage objects.
     Everyone,
 }
 
@@ -56,8 +56,9 @@ pub fn watch(handlers: &mut EventHandlers) {
     });
 }
 
-/// Wakes the unschedulable pods that `helped` selects. The pods that use one claim are woken individually. If all waiting pods must be
-/// woken, it returns the storage event for the caller to broadcast, and otherwise no event.
+/// Requeues the unschedulable pods that a storage change may have made schedulable, which `helped` selects. If it selects the users of one
+/// claim, these pods are requeued individually, and no event is returned. If it selects all waiting pods, the storage event is returned for
+/// the caller to broadcast.
 fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
     match helped {
         Requeue::Nobody => ClusterEvents::NONE,

@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 /// The number of pods that use each claim.
 pub type Users = HashMap<ObjectKey, usize>;
 
-/// The claims in use and the VolumeAttachments of each node.
+/// For each node, the PersistentVolumeClaims that its pods use and its VolumeAttachments.
 #[derive(Debug, Default)]
 pub struct InUse {
     users: Users,

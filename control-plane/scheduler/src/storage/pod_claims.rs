@@ -29,7 +29,8 @@ pub struct PodVolumeClaims<'a> {
     storage: &'a Storage,
     /// The volumes of the pod's bound claims, with `None` for a volume that does not exist.
     bound: Vec<Option<&'a PersistentVolume>>,
-    /// Claims that wait for the pod to have a node, the smallest first.
+    /// The pod's unbound claims that are bound only once a node has been chosen for the pod, sorted by requested size with the smallest
+    /// first.
     waiting: Vec<Waiting<'a>>,
 }
 
@@ -78,11 +79,11 @@ impl<'a> PodVolumeClaims<'a> {
         !self.waiting.is_empty()
     }
 
-    /// Finds volumes for the pod's unbound claims on the node.
+    /// Finds a volume on `node` for each of the pod's unbound claims.
     ///
     /// # Errors
     ///
-    /// Returns all reasons why the node is unsuitable, in upstream's words.
+    /// Returns all reasons why the node is unsuitable, with the same messages as upstream's scheduler.
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<Found<'a>>, Vec<&'static str>> {
         let unusable = self.bound.iter().find_map(|volume| match volume {
             None => Some(LOST_VOLUME),

@@ -1,5 +1,5 @@
-//! Assumed volume bindings of pods that have a node but are not bound yet: existing volumes, and the nodes for which new ones are
-//! provisioned.
+//! The volume bindings that the scheduler assumes for pods that it has chosen a node for but has not bound yet. For each claim, it records
+//! either the existing volume that was chosen, or the node for which a new volume will be provisioned.
 //!
 //! The API shows a binding only once it is written, and another pod may be scheduled before that. The assumption ends when the pod is bound
 //! or its attempt fails.
@@ -31,7 +31,8 @@ struct Reservation {
     changed: Arc<Notify>,
 }
 
-/// The assumed binding of one claim.
+/// The node, and possibly the volume, that the scheduler has chosen for one PersistentVolumeClaim. The scheduler assumes this binding until
+/// it sees the claim bound.
 #[derive(Debug)]
 pub struct Assumed {
     pub node: String,
@@ -41,7 +42,8 @@ pub struct Assumed {
 }
 
 impl Reserved {
-    /// Records the pod's assumed bindings on the node. The result is notified whenever something that they depend on changes.
+    /// Records the volume bindings that the scheduler assumes for the pod's claims on the node. Returns a `Notify` that is signaled
+    /// whenever those claims, the node or the pod change.
     pub fn assume(
         &mut self,
         pod: &ObjectKey,
@@ -111,7 +113,7 @@ impl Reserved {
         on_node.for_each(|reservation| reservation.changed.notify_one());
     }
 
-    /// The pod's assumed bindings, for tests that act as the API.
+    /// Returns the volume bindings that the scheduler has assumed for the pod's claims. Tests use this to play the part of the API server.
     #[cfg(test)]
     pub fn of(&self, pod: &ObjectKey) -> Vec<AssumedBinding> {
         let claims = self.pods.get(pod).into_iter().flat_map(|r| &r.claims);

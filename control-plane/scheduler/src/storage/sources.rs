@@ -20,7 +20,7 @@ use crate::pod_info::PodInfo;
 pub const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 
-/// Where the volume of a waiting claim comes from.
+/// The way in which an unbound claim that waits for its first consumer can get its volume.
 pub enum Source<'a> {
     /// A volume is already being provisioned for the node with this name.
     Made(&'a str),
@@ -32,7 +32,8 @@ pub enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// Keeps only the best `enough` of the free volumes that have no node affinity, since no more can be needed.
+    /// Shortens the list of available volumes for the claim. Of the volumes without node affinity, only the best `enough` are kept, because
+    /// the pod has only that many claims to bind. Volumes with node affinity are all kept.
     pub fn leave_out(&mut self, enough: usize) {
         if let Self::Free(anywhere) = self {
             let mut unconditional = 0;

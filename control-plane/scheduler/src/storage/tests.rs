@@ -16,7 +16,8 @@ use super::*;
 use crate::cluster_events::ClusterEvents;
 use crate::state::{Decision, State};
 
-/// A scheduler that knows only the objects given here: the nodes `a` and `b`, and a class for each way to get a volume.
+/// A scheduler for tests that knows only the objects that the test adds. It starts with the nodes `a` and `b`, and with StorageClasses for
+/// static volumes, for delayed provisioning and for immediate provisioning.
 struct Scheduler(State);
 
 fn object<K: DeserializeOwned>(value: Value) -> Arc<K> {

@@ -14,7 +14,8 @@ use crate::changes::node_of;
 pub struct Waiters(HashMap<ObjectKey, BTreeSet<ObjectKey>>);
 
 impl Waiters {
-    /// Whether [`pod_changed`](Self::pod_changed) has something to record: most pods have no claims.
+    /// Returns whether [`pod_changed`](Self::pod_changed) has anything to record for this change. It has if the pod uses
+    /// PersistentVolumeClaims, which most pods do not, and the pod is new, is deleted, or has started or stopped waiting to be scheduled.
     pub fn concerns(change: &Change<Pod>) -> bool {
         let pod = change.object();
         let is_news = match change {

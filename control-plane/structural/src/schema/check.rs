@@ -63,7 +63,8 @@ pub(super) fn check(
     }
 }
 
-/// Validates every part of the value, and reports the failures. [`check`] must give the same result as this function.
+/// Validates the whole value against the schema `node`, without skipping unchanged parts, and adds the failures to `errors`. [`check`] must
+/// give the same result as this function.
 fn check_whole(
     node: &Node,
     value: &Value,
@@ -449,7 +450,8 @@ impl<'a> Checker<'a, '_, '_> {
         check_node(branch, self.value, None, self.path, None)
     }
 
-    /// Reports the failures of the alternative that matches best.
+    /// Reports why a value matches none of the alternative schemas `branches`, such as those of `anyOf`. Only the failures of the
+    /// alternative that the value comes closest to matching are reported. `outcomes` holds the result for each alternative.
     fn explain(&mut self, branches: &[Arc<Node>], outcomes: &[Outcome]) {
         let mut best = 0;
         for (index, outcome) in outcomes.iter().enumerate() {

@@ -198,7 +198,8 @@ pub(super) enum Malformed {
     Drop,
 }
 
-/// Decodes `metadata` of a resource in place; returns unknown fields.
+/// Decodes the `metadata` of an object in place, and returns an error for each unknown field in it. `malformed` says whether malformed
+/// metadata fails the call or is dropped.
 pub(super) fn decode_metadata(
     resource: &mut Map<String, Value>,
     malformed: Malformed,
@@ -361,8 +362,8 @@ pub(super) fn fit(
     Ok(found)
 }
 
-/// Decodes the metadata of the resources embedded below the root. The root is a resource too, though not marked as one, and its own
-/// metadata is already decoded.
+/// Decodes the metadata of the resources that are embedded in a custom resource (`x-kubernetes-embedded-resource`). The metadata of the
+/// custom resource itself is skipped, because it is already decoded.
 fn coerce_below(
     object: &mut Value,
     root: &Node,

@@ -32,7 +32,7 @@ pub enum Merge<'s> {
     /// A scalar, with the type name that error messages use for it: `string`, `numeric`, `boolean`, or an empty string if it may have any
     /// type.
     Scalar(&'static str),
-    /// A list with its keys, which only [`ListType::Map`] has.
+    /// A list, with its list type and the names of its key fields. Only a list of the type [`ListType::Map`] has key fields.
     List(ListType, &'s [String]),
     /// A struct or map, which merges entry by entry unless it is atomic.
     Map { atomic: bool },

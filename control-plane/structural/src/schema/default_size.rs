@@ -1,7 +1,7 @@
-//! Computes how much defaults would add to a value's size, before they are applied.
+//! Computes by how much a schema's defaults would increase the size of a value, before they are applied.
 //!
-//! Defaults multiply: each item of a list gets them, and so does each item of a default. With its defaults an object may be no larger than
-//! a request.
+//! The increase can be very large, because defaults are applied to every item of a list, including the items of a list that is itself a
+//! default. An object with its defaults applied must not exceed the maximum size of a request.
 
 use std::ops::AddAssign;
 
@@ -12,7 +12,7 @@ use super::compiled::{Child, Node};
 
 /// The maximum size of a request's body, in bytes.
 const MAX_BYTES: usize = 3 << 20;
-/// The number of bytes that defaults may add to any object without its total size being measured.
+/// The number of bytes that a schema's defaults may add to an object without the object's total size being checked against the size limit.
 const UNMEASURED_BYTES: usize = 4 << 10;
 
 /// Returns the error message for a value that its defaults would make too large.
@@ -22,7 +22,8 @@ pub(super) fn too_large() -> String {
     )
 }
 
-/// The size of a value as JSON; escapes are not counted.
+/// The size of a value when it is written as JSON: the number of JSON values in it, and its length in bytes. The extra bytes of escape
+/// sequences are not counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Size {
     values: usize,

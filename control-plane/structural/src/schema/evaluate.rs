@@ -31,7 +31,8 @@ struct Pair<'v> {
     old: &'v Value,
 }
 
-/// The values that decide whether a violated rule was already violated before the update.
+/// The new and old values of the current field and of its nearest ancestor. Validation ratcheting compares them, in order to tolerate a
+/// violated CEL rule if the update did not change the value.
 #[derive(Clone, Copy, Default)]
 struct RatchetState<'v> {
     here: Option<Pair<'v>>,
@@ -79,7 +80,8 @@ pub(super) fn evaluate(
     evaluation.warnings
 }
 
-/// Evaluates all rules on a default value, both as a new value and as an unchanged one.
+/// Evaluates all CEL validation rules on a schema's default value twice: once as on a create, without an old value, and once as on an
+/// update that leaves the value unchanged.
 pub(super) fn evaluate_default(
     node: &Node,
     value: &Value,

@@ -1,5 +1,5 @@
-//! The schemas of a CRD, compiled when one of them is first needed. Few of the many kinds that software defines are used, and a compiled
-//! schema takes more memory than its text, which the server holds anyway.
+//! The schemas of a CRD, which are compiled only when one of them is first needed. Software often installs many CRDs of which few are used,
+//! and a compiled schema takes more memory than its JSON text, which the server holds anyway.
 
 use std::sync::{Arc, OnceLock};
 

@@ -11,7 +11,8 @@ pub enum Need {
     /// The value does not need to be parsed. The update has the same result if the value is replaced with an arbitrary string in both the
     /// old and the new object.
     Nothing,
-    /// The update needs to read only parts of the value. If the value is an object, the `Need` of each member is determined separately.
+    /// Only parts of the stored value must be read to process an update that leaves the value unchanged. If the value is an object, a
+    /// separate `Need` for each of its fields says how much of that field must be read.
     Parts,
     Whole,
 }
@@ -41,7 +42,8 @@ pub(super) fn need(root: &Node, path: &[&str]) -> Need {
     }
 }
 
-/// Returns whether a constraint on an object depends on the values of its members.
+/// Returns whether the schema `node` of an object has a constraint that depends on the values of the object's fields, and not only on their
+/// names or their number.
 fn reads_members(node: &Node) -> bool {
     let reads_only_names = |check: &Check| {
         matches!(

@@ -23,7 +23,7 @@ fn is_meta(name: &str) -> bool {
     matches!(name, "metadata" | "kind" | "apiVersion")
 }
 
-/// Checks a version's whole schema. `path` is that of the field that holds `openAPIV3Schema`.
+/// Validates the whole schema of one CRD version. `path` is the field path of the object that contains `openAPIV3Schema`.
 pub(super) fn validate(
     schema: Props<'_>,
     has_status: bool,
@@ -93,7 +93,7 @@ fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut Fi
     }
 }
 
-/// The restrictions on a schema that follow from its position.
+/// The restrictions on a subschema that follow from where it is nested in a CRD's schema, such as that it may have no default.
 #[derive(Clone, Copy, Default)]
 struct Context<'p> {
     /// The reason why a default is forbidden here, if it is.

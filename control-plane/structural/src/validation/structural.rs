@@ -178,7 +178,8 @@ fn meta_fields(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &m
     }
 }
 
-/// Checks that the alternatives and conditions of a schema (such as `anyOf` and `not`) only restrict values.
+/// Checks that the subschemas under `anyOf`, `allOf`, `oneOf` and `not` only restrict values, as a structural schema requires. They must
+/// not declare structure, such as a type.
 fn conditions(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let either = schema.get("anyOf") == Some(&EITHER);
     let first = schema.schemas("allOf").next();

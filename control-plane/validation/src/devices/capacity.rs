@@ -101,7 +101,8 @@ fn options(
     }
 }
 
-/// Checks that the amounts of a range are not negative and fit 64 bits, and that its step is not zero.
+/// Checks that the `min`, `max` and `step` of a capacity's valid range are not negative and fit in 64 bits, and that `step` is not zero.
+/// Returns whether all of that holds.
 fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let before = errors.len();
     let most = Quantity::parse(&i64::MAX.to_string()).expect("an integer is a quantity");

@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn device_ip_addresses_have_one_canonical_form() {
+    fn device_ip_addresses_are_normalized_to_their_canonical_spelling() {
         for (text, canonical) in [
             ("10.9.8.7/24", Some("10.9.8.7/24")),
             ("10.09.8.7/24", Some("10.9.8.7/24")),

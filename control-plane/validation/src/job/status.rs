@@ -258,7 +258,9 @@ impl Change<'_> {
         }
     }
 
-    /// Checks that terminal conditions that were true stay true.
+    /// Rejects an update of a Job's status that reverses the Job's progress. Terminal conditions that were true must stay true. It also
+    /// checks that the counters of failed and succeeded pods do not decrease, and that the start and completion times do not change, except
+    /// where that is allowed.
     fn keep_terminal_conditions(&mut self) {
         for condition in [FAILED, COMPLETE, FAILURE_TARGET] {
             if holds(self.old, condition) && !holds(self.job, condition) {

@@ -49,7 +49,8 @@ fn has_no_pods(job: &Value) -> bool {
         && job.number(&["status", "active"]).unwrap_or_default() == 0
 }
 
-/// Copies the mutable scheduling fields from the `new` pod spec into `expect`, so that they may differ.
+/// Copies the scheduling fields that a Job update may change from the `new` pod spec into `expect`, the spec that `new` is then compared
+/// with. A change of those fields thus passes the comparison.
 fn allow_scheduling_fields(expect: &mut Value, new: &Value) {
     for field in SCHEDULING_FIELDS {
         copy_field(expect, new, field);

@@ -149,8 +149,9 @@ fn narrowed_selector(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, err
     copy_field(allowed, old, FIELD);
 }
 
-/// Checks that the required node affinity only becomes narrower. It then resets the field in `allowed` to the old value, so that the later
-/// comparison ignores it.
+/// Checks that an update of a pod only narrows its required node affinity. `allowed` is a copy of the new spec, and `old` is the old spec.
+/// The node affinity in `allowed` is then reset to the old value, so that the later comparison of the two specs does not report it as a
+/// forbidden change.
 fn narrowed_affinity(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &[&str] = &["affinity", "nodeAffinity"];
     if allowed.field(FIELD) == old.field(FIELD) {

@@ -46,7 +46,7 @@ fn assert_only(errors: &[String], expected: &str) {
 }
 
 #[test]
-fn requests_with_each_elliptic_key_are_accepted() {
+fn pod_certificate_requests_with_ecdsa_or_ed25519_keys_are_accepted() {
     for algorithm in [
         &rcgen::PKCS_ECDSA_P256_SHA256,
         &rcgen::PKCS_ECDSA_P384_SHA384,

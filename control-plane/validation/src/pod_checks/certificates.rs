@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_of_trust_bundles_and_certificates_are_validated() {
+    fn invalid_cluster_trust_bundle_and_pod_certificate_projections_are_rejected() {
         let bundle = |source: Value| json!({"clusterTrustBundle": source});
         let certificate = |changes: Value| {
             let mut source =

@@ -90,7 +90,8 @@ fn subscripted(name: &str) -> Option<(&str, &str)> {
     (!field.is_empty()).then_some((field, key))
 }
 
-/// Validates a downward API reference to a container's resource. In a file, the container's name is required.
+/// Validates a downward API reference to a container's resource. `in_file` says that the reference is for a file in a volume and not for an
+/// environment variable. The container's name is then required.
 pub(super) fn resource(
     reference: &Value,
     in_file: bool,

@@ -81,7 +81,8 @@ pub(super) fn check(
     );
 }
 
-/// Validates a mount's `subPath` and `subPathExpr`. Errors in either path are reported at the list of mounts.
+/// Validates a volume mount's `subPath` and `subPathExpr`. An invalid value is reported under `list`, the field path of the whole list of
+/// mounts, without the mount's index.
 fn part_of_volume(mount: &Value, path: &FieldPath<'_>, list: &FieldPath<'_>, errors: &mut Errors) {
     let (plain, expression) = (mount.text(&["subPath"]), mount.text(&["subPathExpr"]));
     relative(plain, &list.child("subPath"), errors);

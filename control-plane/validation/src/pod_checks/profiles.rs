@@ -93,7 +93,7 @@ fn app_armor_profile(profile: &Value, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-/// Validates the legacy profile annotations of a pod or template. They must name valid profiles and existing containers.
+/// Validates the legacy seccomp and AppArmor annotations of a pod or a pod template. They must name valid profiles and existing containers.
 pub(super) fn annotations(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let all = || {
         let all = holder.annotations().into_iter().flatten();

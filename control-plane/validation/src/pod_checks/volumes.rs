@@ -52,7 +52,7 @@ const SOURCES: [(&str, &str); 30] = [
 /// The maximum combined length of a volume's name and the address of its iSCSI target.
 const ISCSI_BYTES: usize = 64;
 
-/// Validates the volumes of a spec, and returns those that can be mounted, by name.
+/// Validates the volumes of a pod spec, and returns the valid ones, keyed by name. Containers may mount only those.
 pub(super) fn check<'s>(
     pod_context: &PodContext<'s>,
     path: &FieldPath<'_>,

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_account_has_a_user_and_an_optional_domain() {
+    fn windows_account_name_must_be_a_valid_user_name_with_an_optional_domain() {
         for (name, expect) in [
             ("ContainerUser", ""),
             (r"CONTOSO\web", ""),

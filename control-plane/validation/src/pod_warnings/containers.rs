@@ -1,4 +1,5 @@
-//! Warnings about single containers: environment variables that hide others, fractional bytes, and profiles in legacy annotations.
+//! Warnings about single containers: an environment variable that hides an earlier one of the same name, a resource quantity that is not a
+//! whole number of bytes, and a seccomp or AppArmor profile that is set by a legacy annotation.
 
 use std::collections::HashSet;
 
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_variable_causes_a_warning_unless_it_extends_the_earlier_one() {
+    fn duplicate_env_variable_causes_a_warning_unless_its_value_extends_the_earlier_value() {
         for (value, is_reported) in [("b", true), ("$(A)", true), ("b-$(A)", false)] {
             let pod = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "a"}, {"name": "A", "value": value}]}]}});
             let mut warnings = Warnings(Vec::new());

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_files_are_reported() {
+    fn overlapping_file_paths_in_a_volume_cause_warnings() {
         let items = |paths: &[&str]| {
             paths
                 .iter()

@@ -178,7 +178,7 @@ a/api (10.0.0.2) to a/db (10.0.0.1), TCP port 80: allowed
 }
 
 #[test]
-fn finished_pods_and_host_network_pods_have_no_address() {
+fn addresses_of_finished_pods_and_host_network_pods_are_ignored_for_network_policies() {
     assert_eq!(record(pod("a", "db", DB)).ips.len(), 1);
     let changes = [
         ("spec", "hostNetwork", json!(true)),

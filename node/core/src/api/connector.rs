@@ -144,7 +144,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failover_waits_a_second_for_an_unresponsive_server_but_not_for_an_untrusted_one() {
+    async fn next_api_server_is_tried_after_a_second_of_silence_or_at_once_after_a_certificate_error()
+     {
         let (host, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
         assert_eq!((host.unwrap(), seconds), ("good".into(), 2));
         let (error, seconds) = try_all(&["silent", "foreign"]).await;

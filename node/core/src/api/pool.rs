@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_share_one_connection_attempt_and_a_later_request_retries() {
+    async fn concurrent_requests_share_one_failed_connection_attempt_and_a_later_request_retries() {
         let (pool, attempts) = pool(1);
         let error = watches(&pool, 50).await.err().unwrap();
         assert_eq!(error.to_string(), "refused");

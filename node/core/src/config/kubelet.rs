@@ -17,7 +17,7 @@ use crate::thresholds::{MinimumReclaim, Thresholds};
 pub struct Reserved(pub BTreeMap<String, Quantity>);
 
 impl Reserved {
-    /// Returns the reserved amount of `resource` in bytes or processes, or `None` if the resource is not listed.
+    /// Returns the reserved amount of `resource`, as a number of bytes or of process ids, or `None` if the resource is not listed.
     pub fn value(&self, resource: &str) -> Option<u64> {
         u64::try_from(self.0.get(resource)?.value()).ok()
     }

@@ -62,7 +62,8 @@ where
     }
 }
 
-/// Applies an event, and returns whether `known` has changed. `listed` collects a list until it is complete.
+/// Applies a watch event to `known`, the current objects, and returns whether they may have changed. During a relist, `listed` collects the
+/// objects until the list is complete, and then replaces `known`.
 fn apply<K: Resource>(
     event: Event<K>,
     listed: &mut ByName<K>,

@@ -69,7 +69,8 @@ impl SourceCache {
         self.trust_bundles.release(uid);
     }
 
-    /// The objects that a pod refers to, as they are now. The pod must be registered.
+    /// Returns the current ConfigMaps, Secrets, claims and ClusterTrustBundles that the pod refers to. `register` must have been called for
+    /// the pod before.
     pub async fn get(&self, pod: &Pod) -> Result<Sources, CacheError> {
         let References {
             config_maps,

@@ -14,7 +14,8 @@ const PAGE_BYTES: u64 = 4096;
 pub struct Throttling {
     /// The fraction of the way from the memory request to the limit at which throttling begins, from 0 to 1.
     pub factor: f64,
-    /// The node's memory without reservations, which stands in for a missing limit.
+    /// The node's memory in bytes, minus the reserved memory. It is used as the memory limit when `memory.high` is computed for a container
+    /// that has no limit.
     pub node_bytes: u64,
 }
 

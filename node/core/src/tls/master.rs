@@ -76,7 +76,7 @@ mod tests {
     use crate::config::Pem;
 
     #[test]
-    fn only_a_master_of_the_cluster_is_accepted_at_any_name() {
+    fn server_is_accepted_only_with_a_masters_certificate_whatever_name_was_dialled() {
         let [own, foreign] = ["own", "foreign"].map(|name| {
             let mut params = CertificateParams::new([name.to_owned()]).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -19,26 +19,28 @@ pub(super) const NOT_FORWARDING: u8 = 32;
 /// How suitable this node is for holding an address of the load balancer pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fitness {
-    /// The penalty for the node's problems in serving the address; 0 if there are none.
+    /// A score of the problems that this node would have in serving the load balancer address, such as unreachable endpoints. It is 0 if
+    /// there are none, and a node with a lower score is preferred.
     pub(super) penalty: u8,
-    /// Whether all of the node's endpoints are terminating. The node then keeps the address for their connections, but does not take it
-    /// from another node.
+    /// Whether all of the Service's endpoints on this node are terminating. The node then keeps a load balancer address that it already
+    /// holds, for the sake of their open connections, but does not take the address over from another node.
     pub(super) is_draining: bool,
 }
 
-/// The addresses that this node may hold, each with one of its Services and the node's fitness for it.
+/// The load balancer pool addresses that this node is eligible to announce. Each maps to one of the Services that use the address, and to a
+/// rating of how well this node can serve it.
 pub(super) type Candidates = BTreeMap<IpAddr, (Arc<ServiceInfo>, Fitness)>;
 
 /// The state of this node that determines whether it is suitable to hold addresses of the load balancer pool.
 pub(super) struct OwnState<'a> {
     pub(super) name: &'a str,
     pub(super) problems: &'a [Problem],
-    /// Whether the Services are from a master, and not from the checkpoint.
+    /// Whether the known Services were received from a master, as opposed to loaded from the node's checkpoint on disk.
     pub(super) is_synced: bool,
     pub(super) silent_nodes: &'a BTreeSet<String>,
 }
 
-/// Returns the pool addresses of all Services, regardless of which node may hold them.
+/// Returns the load balancer IPs that Services have been given from the address pool, regardless of which node may announce them.
 pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
     let services = state.services().filter(|service| service.pool_address);
     services

@@ -25,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the candidate with the lowest priority takes a free address.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
-/// How long to wait for a reply to the conflict probe for an address whose holder has stopped advertising it. A short wait is enough, since
-/// no other host can have had the address until then.
+/// How long to wait for a reply when probing whether another host uses an IP address, in the case that the node that held the address has
+/// stopped advertising it. A short wait is enough, because no other host can have used the address while that node held it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of probes for an address that no node has held recently. This and the next two constants follow `PROBE_NUM`, `PROBE_MIN` and
 /// `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host that uses the address responds late.
@@ -49,7 +49,8 @@ enum State {
         better_since: Option<Instant>,
     },
     Probing {
-        /// The time at which the next probe is sent or, after the last probe, the address is taken.
+        /// The time at which the next conflict probe for the address is sent. After the last probe, it is the time at which this node takes
+        /// the address.
         next_at: Instant,
         probes_left: u32,
     },
@@ -76,7 +77,8 @@ struct Candidacy {
     state: State,
     fitness: Fitness,
     priority: u64,
-    /// Whether a node has held the address, and no other host has claimed it since.
+    /// Whether the address is known to have been held by a node of this cluster, with no host outside the cluster claiming it since. If
+    /// not, this node probes for address conflicts in full before it takes the address.
     had_holder: bool,
 }
 
@@ -102,7 +104,8 @@ impl Candidacy {
     }
 }
 
-/// The packets that an election step has decided to send.
+/// The packets that one step of the election for load balancer addresses has decided to send: claims to other nodes, announcements by ARP
+/// or NDP, and probes.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     pub(super) claims: Vec<Claim>,
@@ -111,7 +114,7 @@ pub(super) struct Outgoing {
     pub(super) probe: Vec<IpAddr>,
 }
 
-/// One node's state in the election of the address holders on one link.
+/// One node's state in the election that decides which node on a network link holds each announced IP address, and so answers for it.
 #[derive(Debug)]
 pub(super) struct Election {
     node: u64,
@@ -158,7 +161,8 @@ impl Election {
         }
     }
 
-    /// Processes another node's advertisement.
+    /// Processes an advertisement, the message in which the node `sender` announces or gives up its claims to load balancer addresses. For
+    /// each address in `claims`, this node decides whether to hold it or to wait.
     pub(super) fn receive(&mut self, sender: u64, claims: &[Claim], now: Instant) {
         let was_frozen = self.is_stale(now);
         for Claim { address, penalty } in claims.iter().copied() {
@@ -196,8 +200,8 @@ impl Election {
         }
     }
 
-    /// Records that the node that last held the address still answers probes for it. This happens when that node's advertisements are lost,
-    /// or while its agent is restarting.
+    /// Records that the node that last held a load balancer address still answers probes for that address. This happens when that node's
+    /// advertisements, by which it tells other nodes what it holds, are lost, or while its agent is restarting.
     pub(super) fn holder_responded(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address)
             && matches!(own.state, State::Probing { .. })
@@ -208,7 +212,8 @@ impl Election {
         }
     }
 
-    /// Records that a host outside the election claims the address. Returns whether the conflict concerns this node.
+    /// Records that a host which takes no part in the election uses `address`. Returns whether this node holds the address or is about to
+    /// take it.
     pub(super) fn conflict(&mut self, address: IpAddr, now: Instant) -> bool {
         let Some(own) = self.addresses.get_mut(&address) else {
             return false;
@@ -316,8 +321,8 @@ impl Election {
             .filter_map(|(address, own)| own.is_held().then_some(*address))
     }
 
-    /// Returns the addresses that this node holds and for which its proxy rules forward traffic. Those rules keep working while the agent
-    /// is not running.
+    /// Returns the load balancer addresses that this node currently announces and for which its service proxy rules forward traffic. Those
+    /// rules keep working while the agent is not running.
     pub(super) fn forwarded(&self) -> impl Iterator<Item = IpAddr> {
         let is_forwarded =
             |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
@@ -329,7 +334,7 @@ impl Election {
         self.addresses.get(&address).is_some_and(Candidacy::is_held)
     }
 
-    /// Returns whether this process has not run for so long that other nodes may have taken over its addresses.
+    /// Returns whether this process was stalled for so long that other nodes may have taken over the addresses that it holds.
     fn is_stale(&self, now: Instant) -> bool {
         now - self.last_step >= TIMEOUT
     }

@@ -35,8 +35,7 @@ impl Link {
         }
     }
 
-    /// Returns the subnet of this interface that contains `address`. A subnet in which `address` is the interface's own address does not
-    /// count.
+    /// Returns the subnet of this interface that contains `address`. A subnet is skipped if `address` is the interface's own address in it.
     fn subnet(&self, address: IpAddr) -> Option<IpNet> {
         let mut own = self.addresses.iter().copied();
         own.find(|own| own.contains(&address) && own.addr() != address)

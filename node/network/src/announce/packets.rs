@@ -16,7 +16,8 @@ pub(super) const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const BROADCAST: Mac = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// The fixed start of an ARP packet: Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
+/// The first seven bytes of every ARP packet for IPv4 over Ethernet: the hardware type, the protocol type, the lengths of the two kinds of
+/// addresses, and the high byte of the operation code.
 const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
@@ -182,7 +183,8 @@ pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(prefix.to_bits() | address.to_bits() & 0xff_ffff)
 }
 
-/// A node's statement about one address in an advertisement.
+/// One entry of a node's advertisement packet: a load balancer address that the node holds or has just released, and how suitable the node
+/// is to hold it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) address: IpAddr,
@@ -190,11 +192,11 @@ pub(super) struct Claim {
     pub(super) penalty: Option<u8>,
 }
 
-/// Encodes a node's claims to pool addresses as advertisement packets. A packet has the magic bytes, the node's id, the number of claims,
-/// and for each claim one penalty byte and a 16-byte address.
+/// Encodes a node's claims to load balancer pool addresses as advertisement packets. A packet has the magic bytes, the node's id, the
+/// number of claims, and for each claim one penalty byte and a 16-byte address.
 ///
-/// The penalty byte is 0 if the node releases the address, and otherwise the node's penalty plus 1. Version 0.3 sends only 0 and 1, and
-/// reads any other value as 1.
+/// A node's penalty says how unsuitable it is to hold the address; higher is worse. The penalty byte is 0 if the node releases the address,
+/// and otherwise the node's penalty plus 1. Xebec 0.3 sends only 0 and 1, and reads any other value as 1.
 pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
     claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
         let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_or_truncated_announcements_are_not_parsed_as_requests() {
+    fn arp_and_ndp_announcements_are_never_parsed_as_requests_even_if_truncated() {
         for address in ["192.0.2.9", "2001:db8::9"] {
             let payload = announcement(address.parse().unwrap(), [2; 6]).payload;
             for part in (0..=payload.len()).map(|length| &payload[..length]) {

@@ -14,12 +14,14 @@ use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
 use crate::kernel::netlink::{addresses, connect};
 
-/// How long a pool address stays on its interface ("parked") while the agent restarts, in seconds. It is longer than the restart of a
-/// master on a slow machine. It is also short enough to be safe for the proxy's rules, which get no endpoint updates during that time.
+/// How long an address of the load balancer pool stays assigned to its network interface ("parked") while the agent restarts, in seconds.
+/// This is longer than the restart of a master on a slow machine. It is not longer still, because the service proxy's rules get no endpoint
+/// updates during that time.
 pub(super) const LIFETIME_SECONDS: u32 = 60;
 const LABEL: &str = "xebec-pool";
 
-/// The pool addresses that are parked on interfaces while the agent is down, each with the index of its interface.
+/// The load balancer addresses that are temporarily added to this node's interfaces while the agent restarts, so that the kernel answers
+/// for them. Each is paired with the index of its interface.
 pub(super) type Parked = BTreeSet<(u32, IpAddr)>;
 
 pub(crate) fn parked_checkpoint(agent_dir: &Path) -> Checkpoint {
@@ -70,7 +72,8 @@ pub(super) async fn still_parked(checkpoint: &Checkpoint) -> Parked {
     present.filter(|found| saved.contains(found)).collect()
 }
 
-/// Takes the parked addresses off their interfaces.
+/// Removes the load balancer pool addresses that were temporarily assigned to network interfaces so that the kernel would answer for them
+/// while the agent was down. `checkpoint` lists these addresses, and is removed too.
 pub(crate) async fn unpark_all(checkpoint: &Checkpoint) {
     if let Some(saved) = checkpoint.load::<Parked>() {
         // The disk may be slow, so this comes while the kernel still responds for the addresses.

@@ -1,7 +1,8 @@
-//! Announces the pool addresses of LoadBalancer Services.
+//! Announces the addresses that LoadBalancer Services have from the load balancer pool.
 //!
-//! While the agent runs, the addresses are on no interface: the agent responds to ARP and NDP, and the proxy's rules handle the packets
-//! that follow. An address therefore moves away from a frozen process, is never a source address, and exposes no port of the node.
+//! While the agent runs, these addresses are not assigned to any interface. The agent itself responds to ARP and NDP for them, and the
+//! service proxy's rules handle the packets that then arrive. This has three effects: an address moves to another node if the agent
+//! freezes, it is never used as a source address, and it exposes no port of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -31,25 +32,26 @@ use crate::services::{ServiceCache, ServiceState};
 /// How long a host counts as an election peer after its last advertisement. A peer's ARP and NDP packets are not treated as an address
 /// conflict, because the election decides which peer holds the address.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long after its last advertisement a node that responds for an address still counts as its holder.
+/// How long a node still counts as the holder of a pool address after its last advertisement, as long as it keeps responding to ARP or NDP
+/// for that address.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
 /// The maximum number of peers that are tracked. Advertisements are not authenticated, so their senders need a limit.
 const MAX_PEERS: usize = 4096;
 /// The minimum time between two Events about the same address conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The inputs and outputs of the task that announces pool addresses.
+/// The inputs and outputs of the task that announces the IP addresses of the load balancer pool on the local network.
 pub(crate) struct Pool {
     pub(crate) node_name: String,
     /// The interface on which to announce addresses that are in no subnet of this node.
     pub(crate) interface: Option<String>,
     pub(crate) services: Arc<ServiceCache>,
-    /// The Services from the checkpoint, which are used until a master responds.
+    /// The Services that the agent saved on disk in its previous run. They are used until a master responds.
     pub(crate) saved: Option<ServiceState>,
     pub(crate) node: watch::Receiver<LocalNode>,
     pub(crate) agent: Arc<dyn NodeAgent>,
     pub(crate) health: health::Health,
-    /// The published state of the routes, which lists the nodes that this node cannot reach.
+    /// A receiver of the state that the routing task publishes. It is used for its list of the nodes that this node cannot reach.
     pub(crate) routes: watch::Receiver<Option<Published>>,
     /// The channel that publishes the pool addresses that this node holds.
     pub(crate) balancing: watch::Sender<Balancing>,
@@ -136,7 +138,8 @@ async fn serve(
 }
 
 impl Pool {
-    /// Returns the pool addresses of all Services, and the subset that this node may hold.
+    /// Returns two sets of addresses: all load balancer pool addresses that are assigned to Services, and those of them that this node is
+    /// eligible to announce. Both are empty if this node must not announce any address.
     fn candidates(&mut self, problems: &[health::Problem]) -> (BTreeSet<IpAddr>, Candidates) {
         self.saved.take_if(|_| self.services.synced());
         let node = self.node.borrow().clone();
@@ -156,17 +159,19 @@ impl Pool {
     }
 }
 
-/// The state of the pool address announcer: its packet sockets, and an election for each link that has had a candidate address.
+/// The state of the announcer, which answers ARP and NDP for the addresses of the load balancer pool. It holds the packet sockets, and the
+/// elections in which the nodes decide which of them announces each address. There is one election for each network interface on which this
+/// node has been able to announce a pool address.
 struct Announcer {
     node: u64,
-    /// All addresses from the load balancer pool, including those that this node is not allowed to hold now, because this node may be the
-    /// next one to get a local endpoint.
+    /// The pool addresses of all LoadBalancer Services. They include those that this node may not hold now, because the node may be the
+    /// next one to get a local endpoint of the Service, and may then hold its address.
     addresses: BTreeSet<IpAddr>,
     /// For each pool address, the MAC address of the node that last held it, and when that was last confirmed.
     holders: BTreeMap<IpAddr, (Mac, Instant)>,
     candidates: Candidates,
     segments: BTreeMap<u32, Segment>,
-    /// The addresses for which an Event has reported that no link can announce them.
+    /// The load balancer addresses that no network interface of this node can announce, and for which an Event has already reported that.
     unplaced: BTreeSet<IpAddr>,
     /// The time of the last election advertisement from each other node, keyed by the node's MAC address.
     peers: BTreeMap<Mac, Instant>,
@@ -185,7 +190,8 @@ struct Announcer {
 struct Segment {
     link: Link,
     election: Election,
-    /// The addresses that this node holds on the link. An IPv6 address has the socket that keeps the membership in its multicast group.
+    /// The load balancer addresses that this node holds on the network link. Each IPv6 address is mapped to the socket that keeps the node
+    /// in that address's multicast group.
     held: BTreeMap<IpAddr, Option<UdpSocket>>,
 }
 
@@ -261,7 +267,8 @@ impl Announcer {
         Ok(())
     }
 
-    /// Runs the elections and responds to ARP and NDP until the machine's links change. Cancel safe.
+    /// Runs the elections that decide which node announces each pool address, and responds to ARP and NDP requests. Returns when the
+    /// machine's network interfaces change. It is cancel-safe.
     async fn serve_until_links_change(&mut self) -> Result<(), AnnounceError> {
         loop {
             let due = self.segments.values().map(|s| s.election.next_step()).min();
@@ -301,8 +308,8 @@ impl Announcer {
         }
     }
 
-    /// Processes the advertisements that are queued in the socket. Call it before any decision, since this process may not have run for a
-    /// while.
+    /// Processes the election advertisements of other nodes that are queued in the socket. Call it before deciding which addresses this
+    /// node holds, because this process may not have run for a while and may have missed some.
     fn receive_waiting(&mut self) {
         for packet in self.advertisements.waiting() {
             self.receive(&packet);

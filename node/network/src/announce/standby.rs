@@ -27,7 +27,8 @@ pub const COMMAND: &str = "pool-standby";
 const NAME: &str = "xebec-pool";
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The agent's handle to the standby process. When it is dropped, the process acts as if the agent had exited.
+/// The agent's handle to the standby process, which keeps the node's load balancer addresses reachable if the agent exits. When the handle
+/// is dropped, that process acts as if the agent had exited.
 pub(crate) struct Standby {
     agent_dir: PathBuf,
     held: Parked,
@@ -35,7 +36,8 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    /// Creates the handle, after killing the standby process of a previous agent.
+    /// Creates the agent's handle to the standby process, which keeps the node's load balancer addresses reachable if the agent exits. It
+    /// first kills the standby process of a previous agent.
     pub(crate) async fn new(agent_dir: &Path) -> Standby {
         end(agent_dir).await;
         Standby {
@@ -45,8 +47,8 @@ impl Standby {
         }
     }
 
-    /// Sets the pool addresses that the standby process takes care of if the agent crashes. The process is replaced if the addresses have
-    /// changed, or if it has exited.
+    /// Sets the load balancer addresses that the standby process, a helper next to the agent, assigns to their interfaces if the agent
+    /// crashes. A new standby process is started if the addresses have changed, or if the old process has exited.
     pub(super) fn set(&mut self, held: Parked) {
         let has_ended = |process: &mut Child| !matches!(process.try_wait(), Ok(None));
         if held == self.held && !self.process.as_mut().is_some_and(has_ended) {
@@ -86,7 +88,8 @@ pub(crate) async fn end(agent_dir: &Path) {
     }
 }
 
-/// Runs the standby process. `addresses` is the argument that the agent has passed.
+/// Runs the standby process, which keeps this node's load balancer pool addresses reachable if the agent exits. `addresses` is the JSON
+/// list of these addresses that the agent has passed as an argument.
 ///
 /// # Errors
 ///

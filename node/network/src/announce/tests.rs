@@ -80,7 +80,8 @@ fn cached(client: &Namespace, address: &str) -> Option<usize> {
     (0..2).find(|node| entry.contains(&format!("02:00:00:00:00:1{node}")))
 }
 
-/// Makes the client resolve the address again, and returns the index of the node that responds.
+/// Clears the client's neighbor cache entry for `address`, so that it resolves the address again by ARP or NDP. Returns the index of the
+/// node that responds.
 fn resolve(client: &Namespace, address: &'static str) -> usize {
     eventually("a node responds", || {
         client.sh(&format!("ip neigh del {address} dev lan || true"));
@@ -295,7 +296,7 @@ fn conflicts_are_reported(node: usize) {
 }
 
 #[test]
-fn an_address_of_another_host_is_taken_only_once_it_is_free() {
+fn address_in_use_by_another_host_is_announced_only_after_that_host_releases_it() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -326,7 +327,7 @@ fn an_address_of_another_host_is_taken_only_once_it_is_free() {
 }
 
 #[test]
-fn address_keeps_one_holder_and_a_conflict_is_reported_if_the_link_drops_advertisements() {
+fn address_stays_on_one_node_and_a_conflict_is_reported_if_election_packets_are_dropped() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -345,7 +346,8 @@ fn address_keeps_one_holder_and_a_conflict_is_reported_if_the_link_drops_adverti
     }
 }
 
-/// Waits until the second node has probed both addresses `probes` times, and asserts throughout that it does not take them.
+/// Waits until the second node has sent `probes` ARP probes, which test whether an address is in use. Throughout that time, it asserts that
+/// both test addresses still resolve to the first node.
 fn stays_at_first_node(client: &Namespace, probes: usize) {
     let rules = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff counter";
     client.sh(&format!("nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"));

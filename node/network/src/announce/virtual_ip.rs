@@ -1,5 +1,5 @@
-//! A virtual IP address that a program of this machine listens on while the machine holds it. The kernel removes the address unless it is
-//! renewed, so it does not outlive a killed or frozen process.
+//! A virtual IP address that this machine can hold for a time, so that a local program can listen on it. The kernel removes the address
+//! unless it is renewed, so the address does not outlive a killed or frozen process.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,16 +16,18 @@ use crate::kernel::netlink::{connect, step};
 
 /// The lifetime of the virtual IP on its interface. The kernel counts in seconds, and may remove it up to one second late.
 const LIFETIME_SECONDS: u32 = 2;
-/// The label under which programs that list addresses see an IPv4 virtual IP, in place of the interface's name.
+/// The address label of an IPv4 virtual IP. Programs that list a machine's addresses show this label in place of the name of the network
+/// interface.
 const LABEL: &str = "xebec-vip";
 
 /// The number of probes that [`VirtualIp::probe`] sends. It waits `PROBE_TIMEOUT` after each.
 const PROBES: u32 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The time after which the virtual IP has expired on a former holder that was killed.
+/// The time after which a former holder of the virtual IP can no longer have that address. If the holder was killed, the address has
+/// expired on its interface by then.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
 
-/// A virtual IP address, held or not.
+/// A virtual IP address that this machine can take over, with the state of whether it currently holds the address.
 pub struct VirtualIp {
     address: IpAddr,
     interface: Option<String>,
@@ -39,7 +41,8 @@ struct Held {
     link: u32,
     since: Instant,
     announce_at: Instant,
-    /// Whether probing has confirmed, after the handover, that no other host has the virtual IP.
+    /// Whether a probe has confirmed that no other host has the virtual IP. The probe is made once this machine has held the address for
+    /// `HANDOVER_TIME`, by when it has expired on a former holder.
     is_confirmed: bool,
 }
 
@@ -64,7 +67,8 @@ impl VirtualIp {
         })
     }
 
-    /// Fails if this machine could not hold the address now.
+    /// Checks that this machine has a network interface on which it could hold the virtual IP `address` now. `interface` names the
+    /// interface to use, if one is configured.
     pub fn check(address: IpAddr, interface: Option<&str>) -> Result<(), AnnounceError> {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }

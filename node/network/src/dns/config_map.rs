@@ -19,7 +19,7 @@ use crate::retrying_watch::retrying_watch;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "coredns-custom";
-/// The most Events about one version of the ConfigMap.
+/// The maximum number of Events that are recorded about one version of the ConfigMap `coredns-custom`.
 const MAX_EVENTS: usize = 10;
 /// The most characters in an Event's message.
 const MAX_MESSAGE: usize = 1000;

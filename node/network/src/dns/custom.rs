@@ -31,7 +31,7 @@ use super::outcome::Outcome;
 /// The data of the ConfigMap `coredns-custom`: the text of each file, by key.
 pub(super) type Files = BTreeMap<String, String>;
 
-/// Where k3s mounts the ConfigMap.
+/// The directory at which k3s mounts the ConfigMap `coredns-custom` in its CoreDNS pods.
 const MOUNT: &str = "/etc/coredns/custom/";
 
 /// An error in the ConfigMap `coredns-custom`, with the ConfigMap key and the line at which it occurs. The part of the configuration that
@@ -189,7 +189,8 @@ fn is_always_done(directive: &str, arguments: &[&str]) -> bool {
     }
 }
 
-/// The directives of a server block. They apply in CoreDNS's order, whatever their order in the text.
+/// The directives of one server block in the CoreDNS syntax. They are applied in the fixed order in which CoreDNS runs its plugins,
+/// whatever their order in the text.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     rewrites: Vec<Rewrite>,
@@ -379,7 +380,8 @@ impl Custom {
         Some((zone, self.blocks.get(*index)?))
     }
 
-    /// Looks a name up, and returns the name after rewrites with the outcome of the lookup.
+    /// Looks up `name` under the custom DNS configuration. Returns the name that results from the `rewrite` rules, and the outcome of
+    /// looking up that name.
     pub(super) fn find(
         &self,
         name: &Name,

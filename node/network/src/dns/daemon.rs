@@ -22,7 +22,8 @@ use crate::config::DNS_GROUP;
 
 /// The user `nobody`.
 const NOBODY: u32 = 65_534;
-/// How often a DNS process without an agent checks whether the node still has its address.
+/// How often the DNS process, after the agent has exited, checks whether the node still has the cluster DNS address. The process keeps
+/// serving for as long as the node has that address.
 const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
 /// How often the DNS process sends its metrics to the agent.
 const METRICS_PERIOD: Duration = Duration::from_secs(2);

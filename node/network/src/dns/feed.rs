@@ -31,7 +31,8 @@ pub(super) struct Settings {
     pub(super) resolv_conf: PathBuf,
 }
 
-/// A line that the agent sends to the DNS process after the settings.
+/// A message that the agent sends to the DNS process, as one line of JSON. These messages follow the first line, which holds the DNS
+/// settings.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Update {
     Change(Change),
@@ -63,7 +64,8 @@ impl<W: AsyncWrite + Unpin> Feed<W> {
         self.to.write_all(&line).await
     }
 
-    /// Sends what has changed since the last call.
+    /// Sends the DNS process the changes of the Services since the last call. `services` is their current state, or `None` if they are not
+    /// known yet.
     pub(super) async fn send(&mut self, services: Option<Snapshot>) -> std::io::Result<()> {
         let known = services.is_some();
         let services = services.unwrap_or_default();

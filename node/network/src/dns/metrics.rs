@@ -103,7 +103,7 @@ impl Counts {
     }
 }
 
-/// Returns the counts since the last call as JSON, or `None` if nothing was counted.
+/// Returns the DNS metrics that were counted since the last call, as JSON, and resets them. Returns `None` if nothing was counted.
 pub(super) fn take() -> Option<String> {
     let counts = std::mem::take(&mut *COUNTS.lock());
     serde_json::to_string(&counts)
@@ -111,7 +111,7 @@ pub(super) fn take() -> Option<String> {
         .filter(|_| !counts.0.is_empty())
 }
 
-/// Adds the counts that [`take`] returned in another process.
+/// Adds the DNS metrics of another process to those of this process. `json` is what [`take`] returned in the other process.
 pub(super) fn add(json: &str) {
     let more: Counts = serde_json::from_str(json).unwrap_or_default();
     let mut counts = COUNTS.lock();

@@ -36,7 +36,7 @@ pub(super) enum NameKind {
     },
     /// The name of a pod by its address: `1-2-3-4.NAMESPACE.pod.ZONE`.
     Pod { address: IpAddr },
-    /// A name in the cluster's domain that has no valid form.
+    /// A name in the cluster's domain that matches none of the name patterns of the cluster DNS, such as those for Services and pods.
     Nothing,
     /// A name below `in-addr.arpa` or `ip6.arpa` that stands for one address.
     Reverse(IpAddr),

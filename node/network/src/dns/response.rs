@@ -40,8 +40,10 @@ pub(super) enum Transport {
 pub(super) enum Decision {
     /// Send this response.
     Reply(Box<Message>),
-    /// The query is forwarded to the resolvers in `to`, or to the host's resolvers if that is `None`. If `chase` is set, the name that it
-    /// still has to resolve is looked up; otherwise the query is forwarded unchanged.
+    /// The query is forwarded to the resolvers in `to`, or to the host's resolvers if that is `None`.
+    ///
+    /// If `chase` is `None`, the query is forwarded unchanged. Otherwise `chase` holds a partial response, and the resolvers are asked for
+    /// the name that it still needs: the target of a CNAME, or a rewritten name.
     Forward {
         to: Option<Arc<Forwarder>>,
         chase: Option<Box<Chase>>,
@@ -55,7 +57,8 @@ pub(super) enum Decision {
 #[derive(Debug)]
 pub(super) struct Chase {
     reply: Message,
-    /// The name that the client sees in the response in place of `target`, the name that is looked up upstream.
+    /// The DNS name that the client's response shows for the records from the upstream resolver. It replaces `target`, which is the name
+    /// that is actually looked up upstream.
     name: Name,
     pub(super) target: Name,
     pub(super) kind: RecordType,
@@ -209,9 +212,9 @@ fn resolve(
     reply(message)
 }
 
-/// Adds the records of `answer` to the response `message`, and returns the response. Records for the name `asked` are renamed to `name`,
-/// under which the client knows it. If `message` already holds an alias, an NXDOMAIN for the alias's target does not change the response
-/// code.
+/// Adds the records of `answer` to the response `message`, and returns the response. `asked` is the name that was looked up, and `name` is
+/// the name that the client expects, so records for `asked` are renamed to `name`. If `message` already holds a CNAME, an NXDOMAIN for its
+/// target does not change the response code.
 fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name) -> Message {
     let renamed = answer.answers.iter_mut().filter(|r| r.name == *asked);
     renamed.for_each(|record| record.name = name.clone());
@@ -271,7 +274,8 @@ fn limit(request: &Message, transport: Transport) -> u16 {
     }
 }
 
-/// Rotates the addresses in an upstream response, and truncates it if it exceeds the size that the client accepts.
+/// Prepares a response from an upstream resolver for the client. It rotates the order of the address records for round-robin load
+/// balancing, and truncates the response if it exceeds the size that the client accepts.
 pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) -> Option<Vec<u8>> {
     let fits = response.len() <= usize::from(limit(request, transport));
     let kind = request.queries.first().map(|query| query.query_type());

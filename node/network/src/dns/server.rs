@@ -275,8 +275,8 @@ impl Server {
         response.or_else(|| request.failure())
     }
 
-    /// Queries upstream resolvers for the target of `chase`. A truncated response is retried over TCP, since the client may not support
-    /// TCP.
+    /// Asks the upstream resolvers for the name that is needed to complete the partial response `chase`, such as the target of a CNAME. If
+    /// their response is truncated, this server repeats the query over TCP itself, because its own client may not support TCP.
     async fn resolve(
         &self,
         to: &Forwarder,

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 
 pub(super) struct Slots {
     limit: usize,
-    /// The number of slots in use, in total and per client.
+    /// The number of DNS queries in progress: in total, and for each client address.
     taken: Mutex<(usize, HashMap<IpAddr, usize>)>,
 }
 
-/// One slot of the concurrency limit, which is released when this is dropped.
+/// A permit for one concurrent DNS query of one client. It is released when this value is dropped.
 pub(super) struct Slot(Arc<Slots>, IpAddr);
 
 impl Slots {

@@ -29,9 +29,9 @@ use crate::routes::Nodes;
 use crate::services::{ServiceCache, ServiceState, Snapshot};
 
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
-/// How long a new process may take to read all records.
+/// How long a newly started DNS process may take to read all of the cluster's DNS records from the agent.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest time between the starts of two processes.
+/// The minimum time between two starts of the cluster DNS process.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two updates to a DNS process, since each update scans all Services.
 const FEED_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,8 +83,8 @@ impl Sources<'_> {
             .unwrap_or_default()
     }
 
-    /// Returns whether the address belongs to a Service that selects the user's own DNS pods. Queries, including probes, then go to its
-    /// endpoints.
+    /// Returns whether `address` is the cluster IP of a Service with a selector, which means that the user's own DNS pods replace the
+    /// built-in cluster DNS. All DNS queries to the address, including health probes, then go to that Service's endpoints.
     fn is_replaced(&self, address: IpAddr) -> bool {
         let selects_pods = |state: &ServiceState| {
             let service = state.service_of_cluster_ip(address);
@@ -114,7 +114,7 @@ pub(crate) struct Supervisor {
     failing: Mutex<BTreeSet<SocketAddr>>,
 }
 
-/// One address of the cluster DNS.
+/// The sockets on which the cluster DNS listens at one of its addresses.
 struct Listener {
     sockets: Sockets,
     /// Where the UDP socket is bound.

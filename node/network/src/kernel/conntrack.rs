@@ -192,7 +192,8 @@ pub(super) fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
         .map(|(_, value)| value)
 }
 
-/// Parses a UDP conntrack entry into its flow and the original tuple that identifies it in a request.
+/// Parses a UDP conntrack entry. Returns the entry's flow and its original-direction tuple (`CTA_TUPLE_ORIG`), which identifies the entry
+/// in a netlink request.
 fn parse_entry(payload: &[u8]) -> Option<(Flow, &[u8])> {
     let entry = payload.get(4..)?;
     let original = find(entry, CTA_TUPLE_ORIG)?;

@@ -154,7 +154,8 @@ mod tests {
         assert!(status.expect("ip runs").success(), "ip {arguments}");
     }
 
-    /// Runs a test with a private `/run`, which no other process sees.
+    /// Runs `test` in a new mount namespace with an empty `/run` that no other process sees. `propagation` is the mount propagation type of
+    /// that `/run`.
     fn with_run(propagation: MsFlags, test: fn()) {
         if let Some(why) = missing(&["ip"]) {
             testbed_core::skip::because(why);

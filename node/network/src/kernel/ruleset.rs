@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256};
 /// The number of hash digits in a chain's name. The hash is computed from the chain's rules.
 const HASH_DIGITS: usize = 10;
 
-/// The cost of a rule or a chain in the per-namespace limits, where an element of a set costs 1. That is about the ratio of the memory that
-/// `nft` needs for them.
+/// The weight of one nftables rule or chain in the limits on how large the rules for one Kubernetes namespace may be. One element of a set
+/// has the weight 1. This is about the ratio of the memory that `nft` needs for them.
 pub(crate) const RULE_COST: usize = 8;
 /// How much one named nftables set counts towards a namespace's limit on the size of its rules. Sets are expensive, because the time that
 /// the kernel takes to load them grows with the square of their number.
@@ -39,7 +39,7 @@ impl Set {
     }
 }
 
-/// An nftables chain. Its hook, or the lack of one, never changes while it keeps its name.
+/// An nftables chain. Two chains of the same name always have the same hook declaration, or both have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
     /// The hook declaration of a base chain (`type … hook … priority …; policy …;`), or empty for a regular chain.
@@ -54,7 +54,7 @@ pub(crate) struct Ruleset {
     pub(crate) chains: BTreeMap<String, Chain>,
 }
 
-/// The parts of an nftables table that one change affects.
+/// One change of an nftables table, given as the affected parts of the table before and after the change.
 #[derive(Debug, Default)]
 pub(crate) struct Edit {
     pub(crate) before: Ruleset,
@@ -62,7 +62,8 @@ pub(crate) struct Edit {
 }
 
 impl Ruleset {
-    /// Adds the chains and sets of `from` that this ruleset lacks, and the elements of the sets for which `with_elements` is true.
+    /// Adds the chains and sets of `from` that this ruleset lacks. The elements of a set in `from` are added too if `with_elements` returns
+    /// true for that set's name.
     pub(crate) fn extend(&mut self, from: &Ruleset, with_elements: impl Fn(&str) -> bool) {
         for (name, chain) in &from.chains {
             let entry = self.chains.entry(name.clone());
@@ -179,7 +180,8 @@ fn add(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     out
 }
 
-/// Returns the transaction that updates the set elements and the fixed chains that changed.
+/// Returns the nftables commands that change `table` from the ruleset `old` to `new`. They rewrite the chains that exist in both and whose
+/// rules differ, and update the elements of the sets that differ.
 fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     for (name, chain) in &new.chains {
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn ruleset_difference_contains_only_the_changes() {
+    fn updating_an_nftables_ruleset_emits_commands_only_for_the_parts_that_changed() {
         let one = ruleset(&[("a", "10.42.0.1")]);
         check(
             &Ruleset::default(),

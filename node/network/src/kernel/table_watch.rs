@@ -1,7 +1,7 @@
-//! Counts the nftables transactions that change certain tables, from the kernel's notifications.
+//! Counts the nftables transactions that change a given set of tables, from the kernel's notifications.
 //!
-//! If the count exceeds the caller's own transactions, another program has changed the table, whether by `nft flush ruleset` or by one
-//! element. This module must not know what the tables hold.
+//! If the count exceeds the number of the caller's own transactions, another program has changed a table. This detects every change, from
+//! `nft flush ruleset` to the edit of a single element. This module must not know what the tables hold.
 
 use rtnetlink::sys::{Socket, SocketAddr};
 
@@ -39,7 +39,8 @@ impl TableWatch {
         })
     }
 
-    /// Waits until [`Self::take`] would return a non-zero count. Cancel safe.
+    /// Waits until an nftables transaction has changed one of the watched tables, so that [`Self::take`] would return a non-zero count. It
+    /// is cancel safe.
     pub(crate) async fn changed(&mut self) {
         while self.count == 0 {
             let received = self.notifications.next().await;
@@ -129,7 +130,7 @@ mod tests {
     use crate::testbed::{Namespace, missing};
 
     #[test]
-    fn transactions_are_counted_also_when_notifications_are_lost() {
+    fn nftables_transactions_are_counted_even_if_their_notifications_are_lost() {
         if let Some(reason) = missing(&["nft", "ip"]) {
             testbed_core::skip::because(reason);
             return;

@@ -32,13 +32,15 @@ const PERIOD: Duration = Duration::from_secs(20);
 /// The pause before the first probe, and after one that failed.
 const RETRY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of failed probes after which the check fails. A single probe may go to a master that has just died.
+/// The number of failed probes after which the health check `api-from-pods` fails. One failed probe is not enough, because it may have gone
+/// to a master that has just died.
 const FAILURE_THRESHOLD: u32 = 5;
-/// The number of connections that a probe of the API opens after a failed probe. Several are needed because a firewall may block only one
-/// of several masters, the one on this node's machine.
+/// The number of connections that a probe of the API opens if the previous probe has failed. Several are needed because the connections are
+/// spread over the masters, and a firewall may block only the master that runs on this node's machine.
 const CONNECTIONS_AFTER_FAILURE: u32 = 12;
 
-/// Probes the API from the pod network forever. `on_failure` gets the cause and the fix when the check begins to fail.
+/// Keeps testing whether the API server can be reached from the pod network, and reports the result to the health check `check`. When that
+/// check begins to fail, `on_failure` is called with the cause and the advice for fixing it. Never returns.
 pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl Fn(String)) {
     check.pass();
     let Some((index, subnet, target)) = target(config) else {
@@ -114,8 +116,8 @@ async fn connect_all(sockets: Vec<TcpSocket>, target: SocketAddr) -> io::Result<
     Ok(())
 }
 
-/// Makes one connection attempt from `source` to `target`. The outer error means that nothing was sent; the inner result is that of the
-/// connection.
+/// Opens `connections` connections to `target` from the address `source` in the probe's network namespace. An outer error means that the
+/// probe could not be set up, so nothing was sent. The inner result says whether all connections succeeded.
 async fn probe(
     sandbox: &mut Option<Sandbox>,
     subnet: &Subnet,
@@ -152,7 +154,8 @@ async fn probe(
     Ok(outcome)
 }
 
-/// A network namespace with a link to the host. It has an address only during a probe.
+/// A network namespace, connected to the pod bridge, from which the node checks that a pod can reach the API. It has an IP address only
+/// while such a probe runs.
 struct Sandbox {
     namespace: File,
     host: Handle,
@@ -198,7 +201,8 @@ impl Sandbox {
         })
     }
 
-    /// Attaches the sandbox's link to the bridge if necessary, also after another program has replaced the bridge.
+    /// Attaches the network interface of the probe's network namespace to the pod bridge, unless it is already attached and up. This also
+    /// reattaches it after another program has replaced the bridge.
     async fn attach(&self) -> Result<(), NetworkError> {
         let action = "attach the probe of the pod network";
         let observed = Observed::read(&self.host).await?;

@@ -18,8 +18,8 @@ pub(crate) async fn remove(agent_dir: &Path, cluster_dns: &[IpAddr]) -> Result<(
     dns_addresses::reconcile(&handle, cluster_dns, false).await
 }
 
-/// Removes the built-in pod network from a node on which it is turned off but still set up. It does so only once, since afterwards the
-/// sysctls belong to another network provider.
+/// Removes the built-in pod network from a node on which it is turned off but still set up. The removal happens only once, because
+/// afterwards another network provider may own the sysctls that it would reset.
 pub(super) async fn remove_if_left(agent_dir: &Path) -> Result<(), NetworkError> {
     let path = cni::path(agent_dir);
     if !path.exists() {

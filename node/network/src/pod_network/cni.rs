@@ -21,7 +21,8 @@ const FILE_NAME: &str = "10-xebec.conflist";
 const NETWORK_NAME: &str = "xebec";
 /// The data directory of the host-local IPAM plugin, inside the agent's directory.
 const IPAM_DIR: &str = "cni";
-/// The minimum number of pods that can start before the host-local IPAM plugin allocates the free address that [`spare_address`] returns.
+/// The number of other free addresses that must remain for [`spare_address`] to return an address. That function finds a free pod address
+/// that the host-local IPAM plugin will not allocate soon, so at least this many pods can start before the plugin reaches it.
 const SPARE_MARGIN: usize = 8;
 /// The maximum number of host bits of a pod CIDR that [`spare_address`] considers when it searches for a free address. In a larger range,
 /// only the first addresses are searched.
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spare_pod_ip_is_unleased_and_far_from_the_address_that_the_next_pod_gets() {
+    fn source_ip_for_the_api_probe_is_the_free_pod_ip_that_ipam_would_allocate_last() {
         let directory = tempfile::tempdir().unwrap();
         let leases = directory.path().join("cni/xebec");
         std::fs::create_dir_all(&leases).unwrap();

@@ -1,7 +1,7 @@
-//! The addresses of the cluster DNS, which a node has while it serves DNS.
+//! Assigns the IP addresses of the cluster DNS to the node while the node serves DNS.
 //!
-//! They are on the loopback device, because the CNI bridge plugin accepts no second address on the bridge, and not every kernel has dummy
-//! devices.
+//! They are put on the loopback device, because the CNI bridge plugin accepts no second address on the bridge, and not every kernel has
+//! dummy devices.
 
 use std::net::IpAddr;
 

@@ -1,7 +1,8 @@
-//! Lets pod traffic pass a host firewall that drops by default, as Docker and ufw set it up.
+//! Lets pod traffic pass a host firewall that drops packets by default, as Docker and ufw set it up.
 //!
-//! What our own tables accept can still be dropped in another table, so the pods' traffic must be accepted there too. Our rules come last,
-//! but before a rule that rejects everything, so that the administrator's rules take precedence. This module must not know Services.
+//! A packet that Xebec's own tables accept can still be dropped in another table, so the pods' traffic must be accepted in the host's table
+//! too. Xebec's rules are placed after the administrator's rules, so that those take precedence, but before a final rule that rejects
+//! everything. This module must not depend on Services.
 
 use cluster_settings::ports::PROBES as PROBE_PORT;
 use ipnet::IpNet;
@@ -85,8 +86,9 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Returns whether a jump rule is at the right position. The jump in `INPUT` opens the node's ports, so it must also come after rules that
-/// were appended later, as by `ufw enable`.
+/// Returns whether the iptables rule `jump`, which jumps from one of the host's chains to Xebec's, is at the right position: before any
+/// rule that drops all remaining packets. The jump in `INPUT` opens the node's ports, so it must also be the last rule before that point,
+/// after rules that were appended later, as by `ufw enable`.
 fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
     let [table, chain, _] = jump;
     let end = saved

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_without_room_for_a_pod_is_refused() {
+    fn pod_cidr_that_is_too_small_for_one_pod_address_is_rejected() {
         for cidr in ["10.42.0.0/31", "fd42::/127"] {
             assert!(matches!(plan(&[cidr]), Err(NetworkError::TooSmall(_))));
         }

@@ -83,7 +83,8 @@ struct Reconciler<'a> {
     table: TableWatch,
     firewall: iptables::RuleWatch,
     firewalld: TableWatch,
-    /// The number of remaining reconciliation rounds that also compare devices, addresses and routes.
+    /// The number of upcoming reconciliation rounds that must also check the network devices, addresses and routes. While it is 0, rounds
+    /// skip that check.
     device_rounds: u8,
     rules_due: bool,
     firewall_due: bool,

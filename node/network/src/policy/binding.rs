@@ -63,8 +63,8 @@ fn port_rules(sandbox: &Sandbox, egress_is_isolated: bool) -> Vec<String> {
     [rules, to_many, vec!["drop".to_owned()]].concat()
 }
 
-/// Returns the rules that bind a pod's port to its IPv6 addresses. Neighbor discovery may only mention the pod's own addresses, and a pod
-/// may not act as a router.
+/// Returns the nftables rules that allow a pod's port on the bridge to send only from the pod's own IPv6 addresses. Neighbor discovery may
+/// only mention the pod's own addresses, and a pod may not act as a router.
 fn ipv6_rules(ip: Ipv6Addr, link_local: Ipv6Addr) -> Vec<String> {
     let mut rules = vec![
         format!("ip6 saddr {ip} meta l4proto != ipv6-icmp meta pkttype host accept"),

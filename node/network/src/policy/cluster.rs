@@ -31,7 +31,7 @@ impl From<Saved> for Vec<Update> {
     }
 }
 
-/// The addresses and namespaces whose policy rules may be outdated.
+/// The pod IP addresses and the namespaces for which the NetworkPolicy rules may be outdated, and must be computed again.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// The IP addresses for which something has changed: the pod that has the address, that pod's labels, or the labels of its namespace.
@@ -49,7 +49,7 @@ pub(super) struct Cluster {
     node: String,
     /// The pods of this node.
     here: BTreeSet<Key>,
-    /// The pods of other nodes that claim each address.
+    /// For each IP address, the pods on other nodes that have this address according to the API. There can be more than one.
     claims: HashMap<IpAddr, Vec<Key>>,
 }
 

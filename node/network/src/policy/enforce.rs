@@ -1,8 +1,8 @@
-//! Keeps the kernel's tables in sync with the NetworkPolicies, and lets a pod start once its rules are applied. The tables stay when the
-//! enforcer is dropped.
+//! Keeps the kernel's nftables tables in sync with the NetworkPolicies, and lets a pod start once its rules are applied. The tables stay in
+//! the kernel when the enforcer is dropped.
 //!
-//! Until a master has sent the policies, the tables of the previous run stay as they are; if they are lost, they are restored from the
-//! checkpoint.
+//! Until a master has sent the policies, the tables from the agent's previous run stay as they are. If those tables are lost, they are
+//! restored from the checkpoint that the agent saved on disk.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,7 +37,8 @@ use crate::routes::NodeAliases;
 /// How long new pods wait for a broken policy stream to reconnect, since a new policy may have been missed. After that they start under the
 /// known policies.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
-/// The minimum interval between two restorations of the policy tables, in case another program undoes each.
+/// The minimum interval between two restorations of the NetworkPolicy nftables tables. It keeps the agent from looping if another program
+/// changes the tables again after every restoration.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of NetworkPolicy enforcement that survives a restart of its task.
@@ -148,7 +149,8 @@ impl Enforcer {
         Cluster::new(state, &self.config.node_name)
     }
 
-    /// Updates the plan of the kernel's tables and returns what changed. Returns `None` if the cluster has no policies.
+    /// Recomputes the desired content of the nftables tables that enforce NetworkPolicies, and returns how it differs from the previous
+    /// content. Returns `None` if the cluster has no policies.
     fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Difference> {
         let (mut listed, mut saved) = (self.cluster.lock(), None);
         let cluster = (listed.as_mut()).unwrap_or_else(|| saved.insert(self.saved()));
@@ -174,8 +176,9 @@ impl Enforcer {
         Some(plan.update(cluster, local, sandboxes, &self.config))
     }
 
-    /// Lets the pods up to `generation` start, if the NetworkPolicies are known. If the watch of the policies is broken and new pods must
-    /// still wait for it to reconnect, it returns the time at which to try again instead.
+    /// Allows this node's pods to start, if the NetworkPolicies are known. `generation` is a value of the counter of changes to the node's
+    /// pods, and only pods whose last change is not newer than that may start. If the watch of the policies is broken and new pods must
+    /// still wait for it to reconnect, no pod is allowed to start, and the time at which to try again is returned.
     fn admit(&self, generation: u64, outage: &Outage, check: &Check) -> Option<Instant> {
         let listed = (self.cluster.lock().as_ref()).map(|known| known.state.policies.len());
         match (listed, outage) {
@@ -202,7 +205,8 @@ struct Kernel {
     closed: ClosedPods,
     /// The addresses that pods have released. Their conntrack entries are deleted once the new policy rules are applied.
     vacated: BTreeSet<IpAddr>,
-    /// Whether the kernel's tables match the plan exactly; without a plan, whether they are absent.
+    /// Whether the nftables tables in the kernel are exactly those that the NetworkPolicy plan describes. If there is no plan, it is true
+    /// when the tables are absent.
     is_exact: bool,
     /// Whether the kernel's tables are as a previous run of the agent left them.
     is_inherited: bool,
@@ -279,8 +283,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// Subtracts the nftables transactions that this enforcer has made from the number that the table watch has seen. If other programs
-    /// made transactions too, the next reconciliation starts at once.
+    /// Tells the watcher of the nftables tables how many transactions this NetworkPolicy enforcer has made itself, so that they do not
+    /// count as changes by other programs. If other programs made transactions too, the next reconciliation starts at once.
     fn notice_own_changes(&mut self) {
         let own = std::mem::take(&mut self.transactions);
         if let Some(watch) = &mut self.watch {

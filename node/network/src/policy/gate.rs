@@ -62,13 +62,15 @@ impl OwnPods {
 #[derive(Debug, Default)]
 pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
-    /// The generation of `own`, the set of this agent's pods, for which the policy rules have been applied to the kernel.
+    /// The latest generation of the field `own` whose NetworkPolicy rules have been applied to the kernel. `own` is the set of pods that
+    /// this agent runs, and its generation identifies one version of that set.
     pub(super) enforced: watch::Sender<u64>,
-    /// The generation of the agent's pods (`own`) for which the kernel enforces the last known NetworkPolicies. Unlike `enforced`, it also
-    /// advances while no master has responded.
+    /// The generation of `own`, the set of this agent's pods, for which the kernel has rules from the last known NetworkPolicies. The
+    /// generation counts the changes of that set. Unlike `enforced`, this value also advances while no master has responded.
     pub(super) enforced_as_known: watch::Sender<u64>,
     is_offline: watch::Sender<bool>,
-    /// Notified when a container has to start while the node is offline.
+    /// Notified when a container has to start while the node is offline. The NetworkPolicy enforcer then loads the policies from its
+    /// checkpoint on disk.
     pub(super) checkpoint_needed: Notify,
     pub(super) counters: Mutex<Counters>,
 }
@@ -103,7 +105,8 @@ impl PolicyGate {
         });
     }
 
-    /// Waits until the kernel has the rules for the pod as it was last registered. Returns at once for a pod that was never registered.
+    /// Waits until the kernel has the NetworkPolicy rules for the pod `uid`, with the labels and addresses that were last registered for
+    /// it. Returns at once for a pod that was never registered.
     pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
         if *self.is_offline.borrow() {
             self.checkpoint_needed.notify_one();

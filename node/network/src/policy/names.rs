@@ -3,7 +3,8 @@
 use network_policy::Protocol;
 use sha2::{Digest, Sha256};
 
-/// How much of a policy's name goes into the names of its chain and counter, which the kernel limits to 255 bytes.
+/// The maximum length of the part of a NetworkPolicy's name that is used in the names of its nftables chain and counter. The kernel limits
+/// those names to 255 bytes.
 const NAME_LENGTH: usize = 100;
 
 pub(super) fn word(protocol: Protocol) -> &'static str {

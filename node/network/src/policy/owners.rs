@@ -22,8 +22,8 @@ pub(super) struct LocalPod {
 /// The pods of this node, keyed by address.
 pub(super) type LocalPods = BTreeMap<IpAddr, LocalPod>;
 
-/// Returns this node's pods by address. The runtime's records take precedence over the agent's pods (`own`, the newest last), which take
-/// precedence over the API.
+/// Returns this node's pods by IP address. If the sources disagree about an address, the container runtime's `sandboxes` take precedence,
+/// then the pods that the agent runs (`own`, the newest last), and then the pods in the API.
 pub(super) fn local_pods(cluster: &Cluster, own: &[Arc<Pod>], sandboxes: &[Sandbox]) -> LocalPods {
     let own = || own.iter().map(Arc::as_ref);
     let pods = own().chain(cluster.local_pods());
@@ -66,7 +66,8 @@ impl<'a> Owners<'a> {
         local.or_else(|| Some(&self.cluster.remote_pod(ip)?.uid))
     }
 
-    /// Returns the addresses of local and remote pods. Some may appear twice, or belong to no pod.
+    /// Returns the IP addresses of the pods on this node and on other nodes. An address may appear twice, and a lookup of an address may
+    /// find no Pod object.
     pub(super) fn addresses(self) -> impl Iterator<Item = IpAddr> {
         (self.local.keys().copied()).chain(self.cluster.remote_addresses())
     }

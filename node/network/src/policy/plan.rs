@@ -14,7 +14,8 @@ use super::sets::Sets;
 use super::{BRIDGE_TABLE, FILTER_TABLE, PolicyConfig, binding};
 use crate::kernel::ruleset::{Edit, Ruleset, full};
 
-/// The number of nftables sets per namespace that do not count towards [`MAX_COST`], even if each holds all pods of the cluster.
+/// The number of nftables sets per namespace that do not count towards [`MAX_COST`], the limit on the size of a namespace's NetworkPolicy
+/// rules. This holds even if each of these sets has the addresses of all pods in the cluster.
 const FREE_SETS: usize = 4;
 
 /// The desired content of both policy tables, `inet` and `bridge`.
@@ -31,12 +32,12 @@ pub(super) struct Plan {
     bridge: Ruleset,
 }
 
-/// The difference between one plan of the policy tables and the next.
+/// The changes that turn one planned state of the NetworkPolicy nftables tables into the next.
 #[derive(Debug, Default)]
 pub(super) struct Difference {
     pub(super) filter: Edit,
     pub(super) bridge: Edit,
-    /// The new counters, or `None` if they are unchanged.
+    /// The new nftables counters, each with the policy and direction that it belongs to, or `None` if they are unchanged.
     pub(super) counters: Option<Counters>,
     /// The addresses that no longer belong to the pod that had them before this update. The set is left empty unless a policy isolates some
     /// pod on this node, before or after the update.
@@ -110,14 +111,14 @@ impl Plan {
         (filter, &self.bridge)
     }
 
-    /// Returns one transaction that replaces both policy tables.
+    /// Returns one nftables transaction that replaces the whole content of the two NetworkPolicy tables, `FILTER_TABLE` and `BRIDGE_TABLE`.
     pub(super) fn replacement(&self, config: &PolicyConfig) -> String {
         let (filter, bridge) = self.tables(config);
         full(FILTER_TABLE, &filter) + &full(BRIDGE_TABLE, bridge)
     }
 
-    /// Returns the pods of this node that are cut off because the policies of their namespace are too large. A pod may appear more than
-    /// once.
+    /// Returns the pods of this node whose traffic is denied because the NetworkPolicies of their namespace are too large to enforce. A pod
+    /// may appear more than once.
     pub(super) fn closed_pods(&self) -> impl Iterator<Item = &network_policy::Pod> {
         let closed = self.namespaces.values().filter(|rules| rules.is_closed);
         closed
@@ -132,7 +133,8 @@ impl Plan {
             .is_some_and(|left| self.sets.fit(&rules.sets, left + free, owners))
     }
 
-    /// Rebuilds the rules of these namespaces, and returns whether any of them has or had rules.
+    /// Rebuilds the NetworkPolicy rules of the given `namespaces`, and records the changes in `edit`. Returns whether any of these
+    /// namespaces has rules now or had rules before.
     fn replace_rules(
         &mut self,
         namespaces: &BTreeSet<String>,

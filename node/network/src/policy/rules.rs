@@ -25,13 +25,15 @@ const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 const NEIGHBOR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
 
-/// The maximum total cost of one namespace's NetworkPolicy rules on a node. See [`RULE_COST`] for how the cost is counted.
+/// The limit on the total size of one namespace's NetworkPolicy rules on a node. An element of an nftables set counts as 1, and a rule or a
+/// chain as [`RULE_COST`].
 pub(super) const MAX_COST: usize = 150_000;
 
-/// The policy and direction of each counter, keyed by the counter's name.
+/// The nftables counters, keyed by name. Each value is the NetworkPolicy and the traffic direction that the counter belongs to.
 pub(super) type Counters = BTreeMap<String, (Key, Direction)>;
 
-/// Returns the base ruleset: the hooks, and the empty maps that lead from them to the pods' chains.
+/// Returns the part of the NetworkPolicy ruleset that does not depend on any pod. It has the nftables chains that are attached to the
+/// netfilter hooks, and the verdict maps, still empty, through which those chains jump to the chains of individual pods.
 pub(super) fn base(config: &PolicyConfig) -> Ruleset {
     let from_pod = match config.cni_results {
         Some(_) => format!("iifname \"{BRIDGE}\" "),
@@ -77,7 +79,8 @@ pub(super) struct NamespaceRules {
     /// The cost of the namespace's nftables rules, a measure of their memory use, without the elements of `sets`. If it exceeds
     /// [`MAX_COST`], the rules are incomplete.
     pub(super) cost: usize,
-    /// Whether all traffic of the namespace's isolated pods is denied, because their real rules would exceed the cost limit.
+    /// Whether all traffic is denied for the namespace's pods that a NetworkPolicy isolates. This happens if the nftables rules for the
+    /// namespace's policies would exceed the size limit.
     pub(super) is_closed: bool,
 }
 
@@ -210,7 +213,8 @@ impl<'a> Builder<'a> {
         names
     }
 
-    /// Returns the nftables matches for a rule's peers: at most two, of which one must hold.
+    /// Returns the nftables match expressions for the peers of a NetworkPolicy rule. There are at most two, and a packet belongs to one of
+    /// the peers if it satisfies either.
     fn peers(&mut self, rule: &Rule, direction: Direction, family: IpFamily) -> Vec<String> {
         let end = match direction {
             Direction::Ingress => format!("{} saddr", family.nft()),

@@ -9,7 +9,8 @@ use std::path::Path;
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// The prefix of the file names of our network's CNI results, which are named `NETWORK-SANDBOX-DEVICE`.
+/// The prefix of the names of the files in which CNI caches its results for Xebec's pod network. The files are named
+/// `NETWORK-SANDBOX-DEVICE`.
 const FILE_PREFIX: &str = "xebec-";
 
 /// A pod's attachment to the bridge.

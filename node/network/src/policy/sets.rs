@@ -141,7 +141,8 @@ impl Sets {
         }
     }
 
-    /// Updates the sets' elements for these changed addresses, or for all addresses if `addresses` is `None`.
+    /// Updates the elements of the nftables address sets for the pod IPs in `addresses`, which have changed, or for all pod IPs if
+    /// `addresses` is `None`. The removals and additions are written to `edit`.
     pub(super) fn follow(
         &mut self,
         owners: Owners<'_>,

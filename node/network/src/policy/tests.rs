@@ -39,7 +39,8 @@ fn can_run() -> bool {
         .is_none()
 }
 
-/// The addresses of a host on the bridge of a node; the gateway is host 1.
+/// Returns the IPv4 and the IPv6 address with the host number `host` in the pod network of the test node with the index `node`. Host number
+/// 1 is the gateway.
 fn addresses(node: usize, host: usize) -> [IpAddr; 2] {
     let both = [
         format!("10.42.{node}.{host}"),
@@ -105,7 +106,8 @@ impl Host {
         })
     }
 
-    /// Asserts whether these addresses can be reached on port 80, by TCP and UDP.
+    /// Asserts that this host can reach both `ips` on port 80, by TCP and by UDP, if `allowed` is true, and that it cannot if `allowed` is
+    /// false.
     #[track_caller]
     fn reaches(&self, ips: [IpAddr; 2], allowed: bool) {
         let probes = ips.map(|ip| {
@@ -235,7 +237,8 @@ impl Node {
     }
 }
 
-/// A policy enforcer under test, with its gate for pods and its stream of events from the masters.
+/// A NetworkPolicy enforcer under test. It comes with the `PolicyGate` at which pods wait until their rules are enforced, and with the
+/// channel through which the test sends it events in place of the masters.
 struct Agent {
     gate: Arc<PolicyGate>,
     events: UnboundedSender<Event>,

@@ -17,7 +17,8 @@ const BATCH: usize = 4096;
 /// An event of the policy watch.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A full state that replaces the known state, and is at least as new.
+    /// A snapshot of all NetworkPolicies, pods and namespaces. It replaces the state that was received so far, and is never older than that
+    /// state.
     Snapshot(State),
     Changes(Vec<Update>),
     /// The nodes' additional source addresses, from the watch of Nodes.
@@ -28,7 +29,7 @@ pub(crate) enum Event {
     Failed(WatchError),
 }
 
-/// Why the stream did not start or broke off.
+/// The reason why the node's watch of NetworkPolicies did not start or broke off.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WatchError {
     #[error("cannot watch NetworkPolicies: {0}")]

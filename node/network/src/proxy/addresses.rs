@@ -27,7 +27,9 @@ pub(super) fn reachable() -> BTreeSet<IpAddr> {
     all().filter(|ip| !is_local(ip)).collect()
 }
 
-/// Returns the [`reachable`] addresses once they differ from `known`. They are read only while some Service needs them. Cancel safe.
+/// Waits until the addresses at which other machines can reach this one, as [`reachable`] returns them, differ from `known`, and returns
+/// the new addresses. They are polled at each tick of `timer`, but only while some Service is served at the nodes' own addresses. It is
+/// cancel safe.
 pub(super) async fn changed(
     known: &BTreeSet<IpAddr>,
     services: &ServiceCache,

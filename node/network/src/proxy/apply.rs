@@ -170,7 +170,8 @@ impl Proxy {
         Some(plans)
     }
 
-    /// Writes each IP family's plan to the kernel. A failure in one family does not block the other.
+    /// Writes each IP family's planned proxy rules to the kernel, and returns the total number of nftables transactions that it made. A
+    /// failure in one family does not block the other.
     async fn sync_rules(&mut self, plans: Vec<Plan>) -> Result<u32, NetworkError> {
         let mut outcomes = Vec::new();
         for (kernel, plan) in self.kernels.iter_mut().zip(plans) {
@@ -179,7 +180,8 @@ impl Proxy {
         outcomes.into_iter().sum()
     }
 
-    /// Returns the Services' health checks, merged across IP families: one port answers for both, and a pod has an endpoint in each.
+    /// Returns the health check of each Service, merged across the IP families. One health check port answers for both families. The
+    /// numbers of local endpoints are not added up, because a pod has an endpoint in each family.
     fn health_checks(&self) -> BTreeMap<Key, HealthCheck> {
         let mut all = BTreeMap::new();
         for (key, check) in self

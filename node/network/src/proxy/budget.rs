@@ -10,11 +10,13 @@ use super::ProxyMode;
 use crate::kernel::ruleset::{RULE_COST, SET_COST};
 use crate::services::{Key, ServiceInfo, ServiceState};
 
-/// The maximum total cost of the large Services of one namespace; see [`RULE_COST`].
+/// The limit on the size of the proxy rules that the large Services of one namespace may need together. It is measured in the same unit as
+/// [`RULE_COST`].
 pub(super) const MAX_COST: usize = 150_000;
 /// The cost, in proxy rule entries, above which a Service counts as large. The large Services of a namespace share a budget.
 const SMALL_COST: usize = 500;
-/// The number of port name comparisons that count as one entry in the cost of a Service's proxy rules.
+/// The divisor with which the work of matching a Service's port names is added to the cost of its proxy rules. This many comparisons of
+/// port names cost as much as one rule entry.
 const COMPARISONS: usize = 1000;
 
 /// The rule cost of each Service that is large enough to count against its namespace's budget for proxy rules.

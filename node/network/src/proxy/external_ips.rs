@@ -23,8 +23,8 @@ impl Conflict {
     }
 }
 
-/// Returns the conflicts between `externalIPs` and load balancers, by Service. Services that are too large to get proxy rules are skipped,
-/// so that the same limit bounds this work.
+/// Returns the conflicts between a Service's `externalIPs` and the addresses of load balancers, keyed by Service. Services that are too
+/// large to get proxy rules are skipped, so the size limit for proxy rules also bounds the work of this function.
 pub(super) fn conflicts(state: &ServiceState, own: &NodeState) -> BTreeMap<Key, Conflict> {
     let external = state
         .services()

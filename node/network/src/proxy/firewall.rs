@@ -56,7 +56,8 @@ impl Rules {
         }
     }
 
-    /// Writes the rules that differ from `before`, which is the result of [`Plan::merge`].
+    /// Updates the kernel's rules to those of `plan`, writing only what has changed. `before` holds the previous entries of the changed
+    /// Services and the previous host ports, as [`Plan::merge`] returns them.
     pub(super) async fn change(
         mut self,
         before: &Plan,
@@ -198,7 +199,7 @@ impl Watch {
         }
     }
 
-    /// Waits until the rules may have changed. Cancel safe.
+    /// Waits until the proxy's nftables or iptables rules in the kernel may have changed. This method is cancel safe.
     pub(super) async fn changed(&mut self) {
         match &mut self.kind {
             _ if self.lost => {}

@@ -24,7 +24,7 @@ use crate::local_node::LocalNode;
 /// kube-proxy's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the rules are in sync with the cluster.
+/// The health of the service proxy: whether its rules in the kernel are in sync with the cluster's Services and endpoints.
 #[derive(Debug, Clone)]
 pub(crate) struct Health(Arc<Mutex<Progress>>);
 
@@ -87,8 +87,10 @@ struct Family {
     healthy: bool,
 }
 
-/// Builds the health response. Only `/healthz` passes `node_eligible`: a node that is about to be removed gets no new connections, but its
-/// proxy is alive.
+/// Builds the response of the proxy's `/healthz` or `/livez`.
+///
+/// `node_eligible` says whether the node should get new connections, which it should not if it is about to be removed. It is `None` for
+/// `/livez`, because the proxy of such a node is still alive.
 fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
     let (now, healthy) = (Timestamp::now(), health.is_healthy());
     let last_updated = health.0.lock().last_change;

@@ -1,7 +1,8 @@
-//! Translates the plan into iptables chains with kube-proxy's names and structure: a pure function that returns [`Tables`].
+//! Translates the service proxy's plan into iptables chains with kube-proxy's names and structure, and returns them as [`Tables`]. It does
+//! no I/O.
 //!
-//! The `nat` table translates addresses. A packet that it cannot translate reaches `filter` with its original destination, and is stopped
-//! there. This module must not know how rules reach the kernel.
+//! The `nat` table translates Service addresses to endpoints. A packet that it cannot translate reaches the `filter` table with its
+//! original destination, and is stopped there. This module must not depend on how the rules reach the kernel.
 //!
 //! Upstream: `pkg/proxy/iptables`.
 
@@ -306,8 +307,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds the rules that translate packets to the endpoint `to`. Packets from that endpoint to itself are masqueraded, so that it sees
-    /// another client address.
+    /// Adds to `chain` the DNAT rules that send packets to the endpoint `to`. `also` holds additional iptables arguments for the DNAT rule.
+    /// Packets from that endpoint to itself are masqueraded, so that the endpoint does not see its own address as the client's.
     fn translate(&mut self, chain: &str, protocol: &str, to: SocketAddr, also: &str) {
         self.nat(chain, format!("-s {} -j {MARK_MASQUERADE}", to.ip()));
         let rule = format!("-p {protocol} -m {protocol} {also}-j DNAT --to-destination {to}");

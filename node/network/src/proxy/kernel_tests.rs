@@ -24,7 +24,7 @@ use crate::testbed::{Namespace, missing};
 
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node with three pods on its bridge and a neighbour outside.
+/// A test network for the service proxy. It has a node with three pods on its bridge, and a neighbouring host outside the cluster.
 struct Testbed {
     mode: ProxyMode,
     network: NetworkConfig,
@@ -450,7 +450,7 @@ fn udp_host_port(host_port: u16, pod: usize) -> HostPort {
 }
 
 #[test]
-fn udp_clients_follow_endpoint_changes_at_every_kind_of_frontend() {
+fn udp_clients_reach_a_new_endpoint_through_a_cluster_ip_and_a_node_port_and_a_host_port() {
     each_mode(false, |testbed| {
         let udp = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080, "protocol": "UDP"}]});
         // Sent before anybody was there: these flows are tracked too.

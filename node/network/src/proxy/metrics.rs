@@ -43,7 +43,8 @@ static PROGRAMMING: HistogramVec<1> = Proxy.histogram(
     &PROGRAMMING_SECONDS,
 );
 
-/// Records the metrics of a sync that has written the changes with these triggers to the kernel.
+/// Records the metrics of a sync of the proxy's rules that began at `begun`: its duration, and the network programming latency of each
+/// change that it wrote to the kernel. `triggers` holds the times of the pod and Service changes from which that latency is measured.
 pub(super) fn synced(begun: Instant, triggers: Vec<Trigger>) {
     SYNCS.with([]).observe_since(begun);
     let now = Timestamp::now();

@@ -295,7 +295,8 @@ impl Builder<'_> {
         format!("goto {chain}")
     }
 
-    /// Puts a check of `loadBalancerSourceRanges` in front of the verdict `entry`, and returns the verdict that leads to the check.
+    /// Adds an nftables chain that applies the verdict `entry` to packets from `ranges`, the Service's `loadBalancerSourceRanges`, and
+    /// drops all other packets. Returns the verdict that goes to this chain, or `entry` itself if `ranges` is empty.
     fn guard(&mut self, names: &Names, ranges: &[String], entry: &str) -> String {
         if ranges.is_empty() {
             return entry.to_owned();

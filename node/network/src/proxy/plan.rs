@@ -22,7 +22,8 @@ fn is_free_at_localhost(port: u16) -> bool {
     port < 10_000 && port != 53
 }
 
-/// The node's state that a plan depends on besides Services and host ports. When it changes, all Services are planned again.
+/// The state of this node that the service proxy's rules depend on, besides Services and host ports. When it changes, the rules of all
+/// Services are computed again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NodeState {
     pub(super) zone: String,
@@ -41,13 +42,13 @@ pub(super) struct NodeState {
 pub(super) struct Plan {
     pub(super) services: BTreeMap<Key, Vec<PlannedPort>>,
     pub(super) host_ports: Vec<HostPort>,
-    /// The health checks of the Services whose load balancers query this node.
+    /// For each Service with a `healthCheckNodePort`, the health check that this node serves to the Service's load balancer.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
     /// The Services that this plan covers, with or without ports; `None` for all.
     scope: Option<BTreeSet<Key>>,
 }
 
-/// A port of a Service that has addresses.
+/// One port of a Service that gets proxy rules, together with the port's endpoints.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PlannedPort {
     /// The Service, with only the addresses and source ranges of this IP family.
@@ -179,8 +180,8 @@ fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
-/// The ways in which the addresses that serve one Service port differ from those that its Service declares. Ports with the same differences
-/// share one copy of the Service.
+/// The adjustments to a Service's addresses that apply to one of its ports: dropping the load balancer addresses, adding localhost, or
+/// dropping external IPs that are in conflict. Ports that need the same adjustments share one adjusted copy of the Service.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Frontends {
     without_balancer: bool,

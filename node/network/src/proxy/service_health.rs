@@ -53,7 +53,8 @@ impl HealthChecks {
         }
     }
 
-    /// Opens and closes health check ports to match the plan. A port that is in use is retried with the next plan.
+    /// Opens and closes the Services' health check node ports to match `desired`. If a port cannot be opened because it is in use, the next
+    /// call tries again.
     pub(super) async fn sync(&mut self, desired: &BTreeMap<Key, HealthCheck>) {
         let stays =
             |key: &Key, open: &Listener| desired.get(key).is_some_and(|w| w.port == open.port);

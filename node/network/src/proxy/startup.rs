@@ -26,7 +26,8 @@ pub(crate) struct Saved {
 pub(super) struct Startup {
     services: Option<ServiceState>,
     host_ports: Vec<HostPort>,
-    /// Whether the kernel still has the rules of the previous run. They may be newer than the checkpoint.
+    /// Whether the kernel still has the proxy rules that the agent's previous run wrote. Those rules may be newer than the Services that
+    /// the agent has saved on disk.
     inherited: bool,
     /// The time at which the host ports that were saved by the previous run expire. It is `None` until the Services have been listed.
     grace_ends: Option<Instant>,
@@ -55,7 +56,8 @@ impl Startup {
         self.services.as_ref().filter(|_| !self.inherited)
     }
 
-    /// Records that Services are listed. Returns the time until the saved host ports expire, if there are any.
+    /// Records that the Services have been listed from the API. The host ports that the agent's previous run saved are kept only for a
+    /// grace period after that. Returns the time until they expire, or `None` if none are left.
     pub(super) fn listed(&mut self, now: Instant) -> Option<Duration> {
         self.services = None;
         // After a reboot the pods have other addresses.

@@ -74,8 +74,9 @@ impl Device<'_> {
     }
 }
 
-/// Loosens the reverse path filter of a tunnel device. Probes, and packets of a node that has changed its path first, arrive through a
-/// tunnel that the return route does not use.
+/// Sets the reverse path filter (`rp_filter`) of a tunnel device to loose mode. Packets can arrive through a tunnel that this node's route
+/// back to their sender does not use. This is the case for probes, and for packets of a node that has switched to the tunnel before this
+/// node has.
 fn loosen_reverse_path_filter(device: &str) -> Result<(), NetworkError> {
     let path = format!("/proc/sys/net/ipv4/conf/{device}/rp_filter");
     if std::fs::read_to_string(&path).is_ok_and(|value| value.trim() == "2") {

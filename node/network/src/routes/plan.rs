@@ -84,7 +84,7 @@ pub(super) enum State {
 /// The results of probing another node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finding {
-    /// The last path that worked.
+    /// The last network path to the other node that was found to work.
     pub(super) path: Option<Path>,
     /// The MTU of the network path to the other node, if it is smaller than the MTU of the local link.
     pub(super) mtu: Option<u32>,
@@ -139,8 +139,8 @@ pub(super) struct Plan {
     pub(super) unreachable: Option<NetworkError>,
 }
 
-/// Returns the MTU for new pods: that of the link to other nodes, minus the overhead of a tunnel if every packet uses it. If only some
-/// paths have a smaller MTU, the node reports that to the pod, as any router would.
+/// Returns the MTU for new pods. It is the MTU of the link to the other nodes, minus the tunnel overhead if all traffic between nodes is
+/// tunneled. If only some paths have a smaller MTU, the node tells the pod when a packet is too large for them, as any router would.
 pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
     let named = config
         .interface
@@ -163,8 +163,8 @@ pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
     ))
 }
 
-/// Returns the MTU to use for a path, which is at least the minimum of IPv6 if pods have IPv6. On a path that carries less, the tunnel's
-/// packets are fragmented.
+/// Returns the MTU to use for a network path whose own MTU is `mtu`. If pods have IPv6, the result is at least the minimum MTU of IPv6. If
+/// the path's MTU is lower than that, the tunnel's packets are fragmented.
 pub(super) fn usable_mtu(mtu: u32, pod_cidrs: &[IpNet]) -> u32 {
     match IpFamily::V6.cidr(pod_cidrs) {
         Some(_) => mtu.max(MIN_IPV6_MTU),
@@ -363,7 +363,8 @@ pub(super) fn clear_text_changes(
     (stale.collect(), missing.map(route).collect())
 }
 
-/// Builds the peer entry for another node. `routed` has its addresses with the kernel's route to each, the InternalIPs first.
+/// Builds the `Peer` that describes how to reach the pods of another node. `routed` lists that node's addresses, each with the kernel's
+/// route to it, and begins with the InternalIPs.
 fn peer(
     backend: Backend,
     node: &NodeNetwork,

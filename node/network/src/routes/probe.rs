@@ -1,7 +1,8 @@
-//! Sends and answers probes: UDP packets between the gateway addresses of two nodes' pod networks.
+//! Sends and answers probes, which are UDP packets between the gateway addresses of two nodes' pod networks.
 //!
-//! The packets are built by hand, so that each takes the path that it tests, whatever the routing table says. To the network they look like
-//! pod traffic: a packet with a pod network address on the link, or a VXLAN packet. This module must not know routes.
+//! This module builds the packets itself, so that each takes the network path that it tests, regardless of the routing table. To the
+//! network a probe looks like pod traffic: it is either a packet with a pod network address that is sent directly on the link, or a VXLAN
+//! packet. This module must not depend on the node's routes.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -32,8 +33,8 @@ pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
 const FIRST_SOURCE_PORT: u16 = 0xc000;
 /// The interval between two probes of the path to another node in a small cluster.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
-/// The average time between a node's checks of other nodes in a large cluster. The period at which each node is checked is this interval
-/// multiplied by the number of nodes.
+/// The average time between two path probes that this node sends to other nodes in a large cluster. Each other node is therefore probed
+/// once per this interval multiplied by the number of nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The hard limit on the number of nodes that are probed in one second.
 const MAX_PER_SECOND: usize = 64;
@@ -48,7 +49,8 @@ const ANSWER: u8 = 0;
 /// This node's pod CIDRs, and the peers that it probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// This node's pod CIDRs. The list is empty while the node does not have the gateway addresses of those CIDRs.
+    /// This node's pod CIDRs. The list is empty until the gateway addresses of those CIDRs, between which probes are sent, are assigned to
+    /// the node.
     pub(super) own: Vec<IpNet>,
     pub(super) peers: Vec<Peer>,
 }
@@ -235,7 +237,7 @@ impl Sockets {
 struct Prober {
     sockets: Sockets,
     surveys: BTreeMap<String, Survey>,
-    /// The other nodes, keyed by the source addresses of their probes.
+    /// The name and one pod CIDR of each other node, keyed by the address in that CIDR from which the node sends its probes.
     senders: BTreeMap<IpAddr, (String, IpNet)>,
     random: RandomState,
 }
@@ -267,7 +269,8 @@ impl Prober {
         }
     }
 
-    /// Sends the probes that are due, the most overdue first.
+    /// Sends the probe packets that are due to test the network paths to other nodes. The node whose probes are the most overdue comes
+    /// first.
     fn tick(&mut self, now: Instant) {
         let count = u32::try_from(self.surveys.len()).unwrap_or(u32::MAX);
         let period = MIN_PERIOD.max(CHECK_INTERVAL * count);
@@ -312,7 +315,8 @@ impl Prober {
     }
 }
 
-/// Probes the targets for ever, unless its port cannot be opened. What it finds is saved in `checkpoint` too.
+/// Probes the network paths to the other nodes in `targets`, publishes the results in `findings`, and also saves them in `checkpoint`. It
+/// returns only if the port for probes cannot be opened.
 pub(super) async fn run(
     mut targets: watch::Receiver<Targets>,
     findings: &watch::Sender<Findings>,

@@ -74,9 +74,9 @@ impl Annotations {
 /// The information that this node publishes for the load balancer controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Balancing {
-    /// The pool addresses that this node holds.
+    /// The addresses from the load balancer pool that this node currently announces as its own.
     pub(crate) announced: BTreeSet<IpAddr>,
-    /// Whether the node serves Services at its InternalIP even if their status does not list that address.
+    /// Whether this node serves LoadBalancer Services at its InternalIP, even if a Service's status does not list that address.
     pub(crate) at_internal_ip: bool,
 }
 

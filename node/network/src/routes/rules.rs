@@ -15,7 +15,7 @@ pub(super) fn deletion() -> String {
     format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
-/// Renders the rules as a replacement of the whole nftables table.
+/// Returns the nftables script that replaces the whole table of rules for pod traffic between nodes.
 pub(super) fn render(config: &RoutesConfig) -> String {
     if config.backend == Backend::None {
         return deletion();

@@ -26,11 +26,12 @@ const MTUS: [u32; 14] = [
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The survey sends small probes over every path, to find those that work.
+    /// Small probes are sent over every network path to the other node, to find the paths that work.
     Paths,
-    /// The survey sends probes of every size over the best path, to find its MTU.
+    /// The phase that finds the MTU of the best network path to another node, by sending probes of every candidate size over that path.
     Sizes,
-    /// The survey sends one probe of the largest size that worked, to check that the path still works.
+    /// The phase that checks that the chosen network path to the other node still works. It sends one probe packet of the largest size that
+    /// has worked before.
     Check,
 }
 
@@ -43,9 +44,11 @@ pub(super) struct Survey {
     /// The nonce that distinguishes answers to the current probes from older and forged answers.
     pub(super) nonce: u64,
     phase: Phase,
-    /// The combinations of path and MTU to probe in the current phase, best first. An MTU of 0 stands for a probe without padding.
+    /// The combinations of network path and MTU that are probed in the current phase, best first. An MTU of 0 stands for a small probe that
+    /// tests only whether the path works, and is not padded to any size.
     options: Vec<Candidate>,
-    /// The probes that were answered. Each is given as its index in `options`, and whether the answer arrived over IPv4.
+    /// The probes of the network paths to the other node that were answered. Each is given as the index of the probed path in the field
+    /// `options`, and whether the answer arrived over IPv4.
     answered: BTreeSet<(usize, bool)>,
     attempts: u8,
     checks: u8,
@@ -70,8 +73,9 @@ impl Survey {
         survey
     }
 
-    /// Advances the probing of the peer node, and returns the probes to send. It is called when the survey is due. `period` is the interval
-    /// between two checks of a working path. `nonce` identifies the probes if a new phase begins.
+    /// Advances the probing of the network paths to another node, and returns the paths on which to send a probe now. It is called whenever
+    /// the next probe is due. `period` is the interval between two checks of a working path. If a new round of probes begins, `nonce`
+    /// becomes its identifier.
     pub(super) fn advance(&mut self, now: Instant, period: Duration, nonce: u64) -> &[Candidate] {
         if self.attempts == ATTEMPTS || self.works(0) {
             self.conclude(now, period);
@@ -101,7 +105,8 @@ impl Survey {
         }
     }
 
-    /// Returns whether the other node has answered the probe `self.options[option]` in every IP family of its pod CIDRs.
+    /// Returns whether the network path and MTU in `self.options[option]` work. They do if the other node has answered their probe in every
+    /// IP family that its pod CIDRs use.
     fn works(&self, option: usize) -> bool {
         let mut families = self.peer.pod_cidrs.iter().map(|cidr| cidr.addr().is_ipv4());
         families.all(|is_ipv4| self.answered.contains(&(option, is_ipv4)))

@@ -20,7 +20,8 @@ fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
     nodes
 }
 
-/// Runs one reconciliation round, and returns this node's own failure, or else that of a peer.
+/// Runs one round of route reconciliation on the node called `own`. Returns the error of the round if it failed, or else the error about an
+/// unreachable peer node, or else an empty string.
 fn round(node: &Namespace, own: &'static str, nodes: Nodes, source: Source) -> String {
     node.block_on(move || async move {
         let config = RoutesConfig {

@@ -26,7 +26,8 @@ pub(super) const DEVICE: &str = "xebec-wg";
 pub(super) const PORT: u16 = cluster_settings::ports::WIREGUARD;
 /// The bytes that WireGuard adds to a packet: IPv6, UDP and WireGuard headers. IPv6 is assumed, since an endpoint may change its family.
 pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
-/// How long an endpoint is tried before the node's next address. The kernel repeats a handshake every 5 s.
+/// How long WireGuard tries one address of another node as that node's endpoint, before the node's next address is tried. The kernel
+/// repeats a handshake every 5 s.
 pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The WireGuard keepalive interval. It keeps a NAT's mapping open, and lets the node behind the NAT send first.
 const KEEPALIVE_SECONDS: &str = "25";

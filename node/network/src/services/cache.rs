@@ -123,7 +123,8 @@ impl ServiceCache {
         self.changed.lock().replace(BTreeSet::new())
     }
 
-    /// Returns and clears the trigger times of the EndpointSlice changes since the last call, for the latency metric.
+    /// Returns and clears the trigger times that were collected since the last call. A trigger time is the time of the pod or Service
+    /// change that caused an EndpointSlice change. They are used for the network programming latency metric.
     pub(crate) fn take_triggers(&self) -> Vec<Trigger> {
         std::mem::take(&mut self.triggers.lock())
     }
@@ -153,7 +154,7 @@ impl ServiceCache {
         })
     }
 
-    /// Changes the state by hand, as tests do.
+    /// Applies `change` directly to the cached Services, without a watch. It exists for tests.
     #[cfg(any(test, feature = "testbed"))]
     pub fn change(&self, change: impl FnOnce(&mut ServiceState)) {
         change(&mut self.state.write());

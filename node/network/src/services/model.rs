@@ -83,7 +83,7 @@ pub enum Protocol {
     Tcp,
     /// The UDP protocol.
     Udp,
-    /// SCTP
+    /// The SCTP protocol.
     Sctp,
 }
 

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// Returns the client of a node whose master gives these responses in turn, and then stops responding.
+/// Returns a node's API client for tests, and the sender that sets whether the node is offline. The fake master behind the client gives the
+/// `responses` in order, and then stops responding.
 fn node(responses: Vec<(u16, Value)>) -> (kube::Client, watch::Sender<bool>) {
     let mut responses = responses.into_iter();
     let master = tower::service_fn(move |_: Request<Body>| {

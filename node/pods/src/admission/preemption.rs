@@ -17,7 +17,8 @@ use super::{AdmitAttributes, Rejection, fit};
 /// The amount of each resource that is missing for a pod to fit.
 type Needs = Vec<(String, i64)>;
 
-/// Returns the pods to preempt, each with the name of the first missing resource. The list is empty if the pod fits.
+/// Returns the pods to preempt so that `pod` fits on the node. Each is paired with the name of the first resource of which the node has too
+/// little for `pod`. The list is empty if `pod` already fits.
 pub(super) fn victims(
     pod: &Pod,
     attributes: &AdmitAttributes<'_>,

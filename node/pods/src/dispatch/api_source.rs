@@ -59,8 +59,8 @@ impl Pods {
         }
     }
 
-    /// Starts the pods that a restore has brought back, and removes leftover pod directories. A mount that was in progress when its pod
-    /// ended may have created the pod's directory again.
+    /// Starts the deleted pods that a restore of the cluster has brought back, and removes leftover pod directories. Such a directory may
+    /// have been created again by a mount that was still in progress when its pod ended.
     async fn housekeeping(&self) {
         let returned = std::mem::take(&mut *self.returned.lock());
         for pod in returned.into_values() {

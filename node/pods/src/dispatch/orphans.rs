@@ -71,7 +71,8 @@ impl Pods {
         });
     }
 
-    /// Cleans up the pods that exist only in the runtime or on disk, after a full list from the API.
+    /// Cleans up the pods that exist in the container runtime or on disk but not in the API. `listed` holds the UIDs from a full list of
+    /// the node's pods in the API.
     pub(super) async fn clean_up_unlisted(&self, listed: &HashSet<String>) {
         let mut found: BTreeMap<String, Pod> = BTreeMap::new();
         match self.deps.runtime.list_sandboxes(&[]).await {
@@ -91,7 +92,7 @@ impl Pods {
         self.clean_up_directories(listed);
     }
 
-    /// Cleans up the pods that have a directory, no worker, and are not `listed`.
+    /// Cleans up each pod that still has a directory on the node, but has no worker and whose UID is not in `listed`.
     pub(super) fn clean_up_directories(&self, listed: &HashSet<String>) {
         for uid in self.deps.volumes.known_pods() {
             if !listed.contains(&uid) {
@@ -103,7 +104,8 @@ impl Pods {
     }
 }
 
-/// Reconstructs an orphaned pod and its uid from the labels and annotations that the runtime has.
+/// Reconstructs an orphaned pod from the labels (`own`) and the annotations that the container runtime has stored for it. Returns the pod's
+/// UID and the pod, or `None` if the labels have no UID.
 fn orphan(
     own: &HashMap<String, String>,
     annotations: &HashMap<String, String>,

@@ -24,7 +24,8 @@ impl Pods {
         self.handles.lock().contains_key(uid)
     }
 
-    /// Returns the pods that have not stopped, each with the latest status of its worker, which may not have reached a master.
+    /// Returns the pods that have not stopped. Each has the latest status that its pod worker has computed, even if that status has not
+    /// been reported to a master yet.
     pub fn serving(&self) -> Vec<Arc<Pod>> {
         let handles = self.handles.lock();
         let active = handles

@@ -15,7 +15,7 @@ use crate::interfaces::{Runtime, Trigger};
 
 /// How often the containers are listed from a container runtime that sends no events.
 const LIST_PERIOD: Duration = Duration::from_secs(1);
-/// The most events that one relist handles.
+/// The maximum number of container runtime events that are batched into one relisting of the containers.
 const MAX_EVENTS_PER_RELIST: usize = 256;
 
 #[async_trait]

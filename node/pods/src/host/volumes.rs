@@ -1,4 +1,5 @@
-//! The volumes of pods on the node's disks, with the API objects that fill them.
+//! The implementation of the pod workers' `Volumes` interface for a real node. It sets up pods' volumes on the node's disks, and fills them
+//! from API objects such as ConfigMaps and Secrets.
 
 use std::path::PathBuf;
 use std::sync::Arc;

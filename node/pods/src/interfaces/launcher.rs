@@ -44,7 +44,7 @@ pub trait Launcher: Send + Sync {
     ) -> Result<cri::CreateContainerRequest, StartError>;
     fn container_resources(&self, pod: &Pod, container: &Container)
     -> cri::LinuxContainerResources;
-    /// Links the container's log where log collectors look for it.
+    /// Creates a symbolic link to the log file of the container `id`, in the directory in which log collectors look for container logs.
     fn link_log(&self, launch: &Launch<'_>, id: &str);
     fn remove_container_files(&self, pod: &Pod, container: &observed::Container);
     async fn remove_logs(&self, pod: &Pod);

@@ -75,7 +75,8 @@ fn run_as_group_is_always_passed_together_with_a_user() {
     assert_eq!(identity(None, ""), (Some(0), String::new()));
 }
 
-/// The container's security settings take precedence over the pod's.
+/// Checks that the pod's and the containers' security settings reach the runtime, and that a container's settings take precedence over the
+/// pod's.
 #[test]
 fn security_settings_are_passed_to_the_runtime() {
     let inputs = Inputs {

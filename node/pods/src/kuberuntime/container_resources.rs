@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_oom_killed_as_a_group_and_do_not_swap() {
+    fn all_processes_of_a_container_are_oom_killed_together_and_swap_is_off() {
         let check = |unified, expect: &[(&str, &str)], swap| {
             let kernel = Kernel {
                 unified,

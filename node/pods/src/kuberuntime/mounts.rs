@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn subpaths_use_the_directories_and_error_message_of_the_kubelet() {
+    fn subpath_mounts_use_the_same_directories_and_error_message_as_the_kubelet() {
         let directory = tempfile::tempdir().expect("a directory");
         let mounts = Mounts {
             pod: &Pod::default(),

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_mounts_get_a_file_or_directory_as_mount_point_and_only_inside_the_outer_volume() {
+    fn mount_points_for_nested_mounts_are_created_inside_the_outer_volume_and_nowhere_else() {
         let directory = tempfile::tempdir().unwrap();
         let (volume, file) = (directory.path().join("v"), directory.path().join("file"));
         std::fs::create_dir(&volume).unwrap();

@@ -170,7 +170,8 @@ pub(crate) fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
     }
 }
 
-/// The `/etc/hosts` of a pod; `host` is the node's own file, for pods on its network.
+/// Returns the content of a pod's `/etc/hosts`. `host` is the content of the node's own `/etc/hosts`, which is used for pods on the host
+/// network.
 pub(crate) fn hosts_file(pod: &Pod, ips: &[String], host: &str, cluster_domain: &str) -> String {
     let mut text = if spec::host_network(pod) {
         format!("# Kubernetes-managed hosts file (host network).\n{host}")
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_on_the_host_network_get_scoped_nameservers() {
+    fn only_host_network_pods_get_link_local_nameservers_with_an_interface_suffix() {
         let dns = ClusterDns {
             host: "nameserver fe80::1%3\nnameserver 192.0.2.1".into(),
             ..Default::default()

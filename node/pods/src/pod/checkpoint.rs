@@ -33,7 +33,8 @@ pub(super) fn write(directory: &Path, pod: &Pod, status: &PodStatus) -> io::Resu
     std::fs::rename(draft, file)
 }
 
-/// Returns the worker's status with the resource claim statuses that the control plane has written to the pod.
+/// Returns a copy of `status`, which the pod worker has computed, with the resource claim statuses that the control plane has written to
+/// `pod`.
 pub(crate) fn with_claims(pod: &Pod, status: &PodStatus) -> PodStatus {
     let theirs = pod.status.as_ref();
     PodStatus {

@@ -273,7 +273,7 @@ fn ephemeral_containers_run_once() {
 
 /// A container that exits with 0 when it is killed to be replaced is still started again, and at once.
 #[test]
-fn replaced_container_restarts_at_once_even_after_exit_code_0() {
+fn container_killed_for_a_spec_change_restarts_at_once_even_after_exit_code_0() {
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
     let mut ended = observed(&["a 0"]);
     ended.intents.replaced.insert("id-a".into());
@@ -283,9 +283,10 @@ fn replaced_container_restarts_at_once_even_after_exit_code_0() {
     assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
 }
 
-/// Checks the actions of a restart of all containers. Each observed container is written as `NAME STATE RESTARTS_OF_ALL`.
+/// Checks the actions that are decided while all containers of a pod are restarted together. Each observed container is written as `NAME
+/// STATE RESTARTS_OF_ALL`, where the last word is the number of such whole-pod restarts that had happened when the container was created.
 #[test]
-fn exit_that_matches_a_restart_all_containers_rule_restarts_each_container_once() {
+fn exit_matching_a_restart_all_containers_rule_restarts_every_container_exactly_once() {
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
     let ruled =
         |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
@@ -340,7 +341,7 @@ fn an_init_container_in_an_unknown_state_is_not_started_twice() {
 }
 
 #[test]
-fn an_init_container_that_ran_out_of_memory_has_failed() {
+fn oom_killed_init_container_counts_as_failed_and_is_restarted() {
     let spec = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
     let mut ended = observed(&["i 0"]);
     ended.containers[0].reason = "OOMKilled".into();

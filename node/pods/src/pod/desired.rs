@@ -1,4 +1,4 @@
-//! The inputs of a pod's worker, and the progress that it reports.
+//! The desired state that a pod's worker receives, and the progress that the worker reports back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Desired {
     /// Whether the pod is confirmed to exist. While it is known only from its checkpoint it may have been deleted, so nothing of it is
     /// started.
     pub(crate) confirmed: bool,
-    /// The node's decision to terminate the pod, whose API object stays.
+    /// The node's own decision to terminate the pod and mark it Failed, as for an eviction. The pod's object is not deleted from the API.
     pub(crate) termination: Option<Termination>,
     /// Set when the pod must be stopped for a shutdown without being marked Succeeded or Failed. The value is the maximum grace period for
     /// that stop.
@@ -51,8 +51,8 @@ impl Desired {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Returns the grace period in seconds for stopping the pod. It is at least one second, as with the kubelet, unless the node itself
-    /// allows none.
+    /// Returns the grace period in seconds for stopping the pod. The pod's own period counts as at least one second, as with the kubelet.
+    /// If the node itself stops the pod, as in a shutdown, it may limit the period to less, even to zero.
     pub(super) fn grace_period_seconds(&self) -> i64 {
         let own = spec::grace_period_seconds(&self.pod).max(1);
         let limit = self.termination.as_ref().and_then(|t| t.grace_period);
@@ -85,7 +85,8 @@ pub struct Progress {
     pub status: Option<Arc<PodStatus>>,
 }
 
-/// The notifications that connect a pod's worker with the rest of the agent, besides [`Desired`].
+/// The notifiers and channels through which a pod's worker and the rest of the agent wake each other. The pod's desired state is passed
+/// separately, as [`Desired`].
 #[derive(Clone, Default)]
 pub struct Wakers {
     /// Notified when the pod has changed in the runtime.

@@ -1,4 +1,4 @@
-//! Executes the actions of `decide`.
+//! Executes the actions, such as creating a sandbox or killing a container, that the module `decide` has chosen for a pod.
 //!
 //! Upstream: `SyncPod` in `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
@@ -14,7 +14,8 @@ use super::worker::{Interrupted, Worker};
 use crate::planted::Fault;
 
 impl Worker {
-    /// Performs the actions, as far as possible without observing the pod again. Returns true if something has changed.
+    /// Performs the actions in `steps` in order, and stops early if the rest depend on observing the pod's state again. Returns whether any
+    /// action changed something.
     pub(super) async fn effects(
         &mut self,
         pod: &Arc<Pod>,
@@ -69,7 +70,8 @@ impl Worker {
         Ok(acted)
     }
 
-    /// Asserts that the worker may create a sandbox or start a container.
+    /// Panics if the worker must not create a sandbox or start a container for the pod. That is the case if the pod is known only from its
+    /// checkpoint, is deleted, or has been terminated by the node.
     pub(super) fn assert_may_start(&self) {
         assert!(
             self.is_confirmed,

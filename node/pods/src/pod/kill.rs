@@ -97,8 +97,8 @@ impl Killer<'_> {
         join_all(kills).await.into_iter().flatten().collect()
     }
 
-    /// Returns a container's position in the termination order: `None` for containers that are stopped first, then the sidecars, starting
-    /// with the last.
+    /// Returns a sidecar's position in the order in which the pod's containers are stopped. Sidecars are stopped in the reverse order of
+    /// their declaration. Returns `None` for any other container, because those are stopped before all sidecars.
     fn turn(&self, container: &Container) -> Option<usize> {
         let mut init = spec::init_containers(self.pod).iter().rev();
         init.position(|c| c.name == container.name && spec::is_sidecar(c))

@@ -33,7 +33,7 @@ pub struct Observer {
     dead: HashMap<String, Container>,
     /// The sandboxes that were seen with an address, by id. The runtime forgets the address when a sandbox stops.
     sandboxes: HashMap<String, Sandbox>,
-    /// The newest container of each name that has run.
+    /// The newest instance of each of the pod's containers that has run so far, keyed by the container's name.
     newest: HashMap<String, Container>,
 }
 
@@ -258,8 +258,8 @@ fn read_limited(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// Feeds in successive listings of the containers named `a`, each as `RESTART_COUNT STATE`, and checks the pod's observed containers
-    /// after the last listing.
+    /// Passes successive container listings to `add_removed`, and checks that the resulting list of containers equals `expected`. Each
+    /// listing has the restart count and the state of each instance of one container.
     fn check(listings: &[&[(u32, State)]], expected: &str) {
         let (mut newest, mut listed) = (HashMap::new(), Vec::new());
         for listing in listings {

@@ -40,7 +40,8 @@ fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequiremen
     own
 }
 
-/// Returns a container's desired and current resources, if they differ or if its last update is unconfirmed.
+/// Returns a container's desired and current resources, in that order, if the container needs a resize. That is the case if the two differ,
+/// or if the runtime has not confirmed the last update of the container's resources.
 fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
     let desired = effective(container.resources.as_ref(), Some(&pod_level(pod)));
     let actuated = &observed.resize.actuated;
@@ -58,15 +59,16 @@ fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
     has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
 }
 
-/// Adds the action that applies the pod-level resources to the pod's cgroup: after the actions for running containers, and before any
-/// start.
+/// Adds a resize action to `actions` if the pod's cgroup does not have the pod-level resources yet. The action is added only once no
+/// running container needs a resize any more, and it comes before any action that starts a container.
 pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
     if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
         actions.push(Action::Resize);
     }
 }
 
-/// Sets the pod-level allocated resources and actual resources in the pod's status.
+/// Sets the pod-level fields `allocatedResources` and `resources` in `status`. The former gets the pod's total requests, and the latter the
+/// totals of the requests and limits that were last sent to the container runtime.
 pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
     let total = |pod: &Pod, field| {
         let total = pod_total(&TypedPod::new(pod), field, Options::default()).into_iter();
@@ -91,7 +93,8 @@ pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
     status.resources = Some(resources).filter(|r| *r != ResourceRequirements::default());
 }
 
-/// Whether the container's policy asks for a new process when these resources change.
+/// Returns whether the container must be restarted for a resize from its current resources `has` to `desired`. That is the case if a
+/// resource changes for which the container's `resizePolicy` is `RestartContainer`.
 fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
     let changed = |resource: &str| {
         let of = |a: Amounts| match resource {

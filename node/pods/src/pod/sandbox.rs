@@ -1,4 +1,4 @@
-//! Creates a pod's sandbox, after its devices and its cgroup.
+//! Creates a pod's sandbox, after preparing the pod's devices and creating its cgroup.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`.
 
@@ -12,7 +12,8 @@ use crate::interfaces::{Isolation, SandboxError};
 use crate::planted::Fault;
 
 impl Worker {
-    /// Returns the pod's runtime handler and user namespace, or the error that keeps all of the pod from starting.
+    /// Returns the pod's runtime handler and user namespace. If they cannot be determined, it returns the error, which keeps every
+    /// container of the pod from starting.
     pub(super) async fn isolate(
         &mut self,
         pod: &Pod,

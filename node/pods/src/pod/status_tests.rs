@@ -366,7 +366,7 @@ fn a_pod_is_pending_while_an_init_container_runs_again() {
 }
 
 #[test]
-fn restart_of_all_containers_does_not_end_the_pod() {
+fn pod_stays_pending_instead_of_failing_while_a_rule_restarts_all_its_containers() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [
         {"name": "a", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
     let mut seen = observed(vec![container("i", State::Exited, 137)]);

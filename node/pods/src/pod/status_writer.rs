@@ -111,7 +111,7 @@ struct Task {
     /// The status that the API has, as far as is known.
     written: PodStatus,
     object: watch::Receiver<Option<Arc<Pod>>>,
-    /// The resourceVersion of the Pod in `object` whose status was last copied to `written`.
+    /// The resourceVersion of the last Pod that was read from the channel `object` and whose status was copied into the field `written`.
     response_version: Option<String>,
 }
 
@@ -204,8 +204,8 @@ impl Task {
         }
     }
 
-    /// Returns the pod's resourceVersion and status as the API has them, if that status differs from the one last written. Each
-    /// resourceVersion is acted on only once, so that a stalled watch does not cause a write every second.
+    /// Returns the pod's resourceVersion and status from the API, if that status differs from the one that this task last wrote. A
+    /// resourceVersion that has already been handled is not returned again, so that a stalled watch does not cause a write every second.
     fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
         let pod = self.object.borrow().clone()?;
         let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
@@ -311,7 +311,8 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
     changed
 }
 
-/// Returns the patch for a list that is merged by IP address: the current entries, and a delete directive for each address that is gone.
+/// Returns the strategic merge patch that changes a list of IP addresses in a pod's status from `before` to `now`. It consists of the
+/// entries of `now`, and a `$patch: delete` directive for each address that is only in `before`.
 fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
     let mut entries = list(Some(now)).to_vec();
     let gone = list(before)

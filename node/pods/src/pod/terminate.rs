@@ -199,7 +199,8 @@ impl Worker {
         is_stopped
     }
 
-    /// Reports the pod's status unless its object is gone. A static pod is always reported, since its mirror stays until the pod has ended.
+    /// Reports the pod's status to the API, unless `gone` says that its API object has been deleted. The status of a static pod is always
+    /// reported, because its mirror pod exists until the static pod has ended.
     fn report_unless_deleted(&mut self, pod: &Pod, gone: bool) {
         if !gone || spec::is_static(pod) {
             self.report(pod, self.deps.clock.now());
@@ -212,8 +213,9 @@ impl Worker {
         Next::Wait(Some(self.kill_retry.pending(now).unwrap_or(now + RETRY)))
     }
 
-    /// Kills all containers, following any later shortening of the grace period, and meanwhile reports exits and readiness. Returns the
-    /// errors for the containers that the runtime could not stop.
+    /// Kills all running containers of the pod. If the pod's grace period is shortened meanwhile, the shorter period applies. While it
+    /// waits, it keeps reporting container exits and readiness in the pod's status. Returns the errors for the containers that the runtime
+    /// could not stop.
     async fn kill_all(&mut self, pod: &Pod, gone: bool) -> Vec<String> {
         let mut desired = self.desired.clone();
         let mut grace = desired.borrow_and_update().grace_period_seconds();

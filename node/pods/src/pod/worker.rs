@@ -1,7 +1,8 @@
-//! The pod worker: observes, decides, acts, reports the status, and waits for the next trigger.
+//! The pod worker. In a loop it observes the pod's containers, decides what to do, does it, reports the pod's status, and waits for the
+//! next trigger.
 //!
-//! All triggers lead into the same loop: a new spec, the runtime, probes, a changed ConfigMap, a timer. This module must not know how pods
-//! reach the node.
+//! All triggers start the same loop: a new spec, a change in the container runtime, a probe result, a changed ConfigMap or a timer. This
+//! module must not depend on how pods reach the node.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`.
 
@@ -46,7 +47,7 @@ const CLEAN_UP_RETRY: Retry = Retry::new(2000, 32);
 /// The error that a wait was abandoned because the pod has to stop.
 pub(super) struct Interrupted;
 
-/// What the worker does after one round.
+/// What a pod's worker does after one sync of the pod: sync again, wait, or end.
 pub(super) enum Next {
     Again,
     Wait(Option<Timestamp>),
@@ -72,7 +73,8 @@ pub struct Worker {
     is_saved: bool,
     /// The reason why the node itself is terminating the pod, if it is.
     pub(super) termination: Option<Termination>,
-    /// Whether the termination is recorded on disk. A static pod needs no record, since it starts again with the agent.
+    /// Whether a record on disk says that the node has terminated this pod. A static pod needs no such record, because it starts again when
+    /// the agent does.
     pub(super) is_recorded: bool,
     pub(super) pulls: PullBackoff,
     pub(super) volumes: Option<VolumeTask>,
@@ -222,8 +224,8 @@ impl Worker {
         next
     }
 
-    /// Updates the worker from the pod's desired state. When the API first confirms the pod, the worker adopts the status that the API has.
-    /// It also applies the node's decision to terminate the pod, if there is one.
+    /// Updates the worker from the pod's desired state. The first time that the API server confirms that the pod exists, the worker adopts
+    /// the pod's status from the API server. If the node has decided to terminate the pod, the worker also applies that decision.
     fn follow(&mut self, desired: &Desired) {
         if desired.confirmed && !self.is_confirmed {
             self.is_confirmed = true;
@@ -465,7 +467,7 @@ impl Worker {
         deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
     }
 
-    /// Performs the actions, and returns when the worker should run next.
+    /// Performs the actions in `steps`. The result says when the worker should run next, which is no later than any time in `wake_at`.
     async fn act(
         &mut self,
         pod: &Arc<Pod>,

@@ -62,7 +62,7 @@ type Key = (String, String, &'static str);
 /// and its replacement may both do so for a moment.
 static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
 
-/// Returns the result counts of all running probes, in order.
+/// Returns the result counts of all running probes, sorted by pod uid, container name and probe type.
 pub fn probe_counts() -> Vec<ProbeCounts> {
     let counts = COUNTS.lock();
     counts.values().map(|(counts, _)| counts.clone()).collect()
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probe_counts_are_removed_when_their_probe_ends() {
+    fn probe_result_metrics_are_removed_when_the_last_probe_that_uses_them_ends() {
         let pod =
             serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "counted"}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");

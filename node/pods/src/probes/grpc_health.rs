@@ -17,7 +17,7 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// Why a health check got no response, in the kubelet's words.
+/// The reason why a gRPC health check got no response. The messages are the same as the kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub enum GrpcHealthError {
     #[error(transparent)]

@@ -90,7 +90,7 @@ pub struct Target {
     headers: Vec<(String, String)>,
 }
 
-/// A port by number, or by the name that the container gives it.
+/// Resolves `port` to a port number. A name is looked up among the container's ports.
 pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
     match port {
         IntOrString::Int(number) => u16::try_from(*number).ok(),

@@ -107,7 +107,7 @@ impl Inhibitor<'_> {
     }
 
     /// Raises logind's maximum inhibitor delay, which is five seconds by default, to the time that the pods need to stop. If logind's delay
-    /// remains too short, Xebec's service waits for the remaining time when it is stopped.
+    /// is still too short, the shutdown continues, and Xebec's systemd service waits the rest of that time when it is stopped.
     async fn allow_delay(&self, bus: &Connection) -> Result<(), Error> {
         let allowed = property(bus, "InhibitDelayMaxUSec").await?;
         let allowed = u64::try_from(allowed)?;

@@ -64,7 +64,8 @@ pub(crate) struct Manager {
     pub plan: Plan,
 }
 
-/// A guard that clears the pending shutdown when it is dropped, so that nobody waits for a manager that has ended.
+/// A guard that the node's shutdown manager holds while it runs. Dropping it clears the state of a pending shutdown, so that nobody keeps
+/// waiting for a manager that has ended.
 struct Running<'a>(&'a Shutdown);
 
 impl Drop for Running<'_> {

@@ -10,12 +10,14 @@ use node_core::spec;
 
 /// The lowest priority of `system-cluster-critical` and `system-node-critical`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-/// The time that a group of pods gets beyond its grace period, to kill what is left and to unmount.
+/// The extra time that each group of pods gets during a node shutdown after its grace period. It is for killing the containers that still
+/// run and for unmounting volumes.
 pub(super) const UNMOUNT_TIME: Duration = Duration::from_secs(10);
 /// The time allowed for the shutdown's steps before the first group of pods and after the last.
 const OTHER_STEPS: Duration = Duration::from_secs(15);
 
-/// The shutdown plan: at least one group of pods, lowest priority first.
+/// The plan for a graceful node shutdown: groups of pods by priority, each with its grace period, the lowest priority first. There is at
+/// least one group.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan(Vec<PriorityGracePeriod>);
 
@@ -33,7 +35,7 @@ impl Plan {
         (!groups.is_empty()).then_some(Plan(groups))
     }
 
-    /// The grace period of each group.
+    /// Returns the grace period of each group of pods that the node shutdown stops together, lowest priority first.
     pub(super) fn periods(&self) -> impl Iterator<Item = Duration> {
         self.0.iter().map(|group| group.period)
     }
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_restart_after_a_reboot_unless_they_are_replaced_or_must_not_run_again() {
+    fn pod_restarts_after_a_reboot_unless_it_is_replaceable_deleted_or_has_restart_policy_never() {
         // The controller, the restart policy, and whether it stays on any node and on the last master.
         let cases = [
             (None, "Always", [true, true]),

@@ -1,4 +1,4 @@
-//! A fake API server: the node's pods, a watch that lags, and outages.
+//! A fake API server for the simulation. It holds the node's pods, and can delay watch events and simulate outages.
 
 use async_trait::async_trait;
 use futures::StreamExt;

@@ -35,7 +35,7 @@ const PREFIX_BYTES: usize = 5;
 
 type Reply = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
 
-/// How a call ends.
+/// The result of a gRPC call to the simulated CRI server: a stream of response messages, an error status, or a stream reset.
 enum Outcome {
     Messages(BoxStream<'static, Vec<u8>>),
     Error(Status),

@@ -24,8 +24,8 @@ pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop ho
 const PROBE_PERIOD_MILLIS: i64 = 10_000;
 const PROBE_TOLERANCE_MILLIS: i64 = 10;
 
-/// The number of calls, including readings of the clock, that the agent may make after an event in the simulation. With each second that
-/// passes, it may make this number of calls more.
+/// The number of calls, including readings of the clock, that the agent's pod workers may make right after an event in the simulation. The
+/// limit grows by `CALLS_PER_SECOND` with each second after the event. Exceeding it means that a worker is in a busy loop.
 const CALL_BURST: u64 = 2000;
 const CALLS_PER_SECOND: u64 = 40;
 

@@ -1,5 +1,5 @@
-//! A fake runtime in memory, with containerd's rules: names are unique, containers need a ready sandbox, stopping a sandbox kills
-//! them, and a creation that is cancelled leaks a shim.
+//! A fake container runtime in memory that behaves like containerd. Names must be unique, a container needs a ready sandbox, and stopping a
+//! sandbox kills its containers. A creation that is cancelled leaks a containerd shim process.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -37,7 +37,8 @@ pub(super) struct Process {
     pub is_faulty: bool,
     pub has_failed_hook: bool,
     pub had_post_start: bool,
-    /// The run of the agent that last started the container's preStop hook.
+    /// Which run of the agent last started the container's preStop hook. Runs are numbered, and each restart of the simulated agent begins
+    /// a new one.
     pub pre_stop_by: Option<u32>,
     /// The number of the agent's run (each restart begins a new run) that last sent the container's liveness probe.
     pub probed_by: Option<u32>,
@@ -52,7 +53,7 @@ pub(super) struct Process {
 pub(super) struct Subject {
     pub pod: Pod,
     pub is_gone: bool,
-    /// The shortest grace period that anybody has asked for, in seconds.
+    /// The shortest termination grace period that has been requested for this simulated pod, in seconds.
     pub grace: i64,
     /// Whether the pod may end: it was deleted, evicted or shut down, or has a deadline.
     pub may_end: bool,
@@ -60,7 +61,8 @@ pub(super) struct Subject {
     /// Whether the simulation accepts restarts of the pod's containers, because the pod's spec has changed, its sandbox has died, or the
     /// machine is shutting down.
     pub may_restart: bool,
-    /// The run of the agent that last mounted the pod's volumes.
+    /// The number of the simulated agent's run during which the pod's volumes were last mounted. Each restart of the agent begins a new
+    /// run.
     pub mounted_by: Option<u32>,
     /// The force-deleted pod whose name or claim this pod has taken over, if any.
     pub replaces: Option<String>,

@@ -45,7 +45,7 @@ type Stamp = (u64, u64, i64, i64);
 #[derive(Default)]
 struct Manifest {
     stamp: Option<Stamp>,
-    /// The pod from the file's last valid content.
+    /// The static pod that was parsed from the manifest file the last time that the file was valid.
     pod: Option<Arc<Pod>>,
     error: Option<String>,
     /// Whether this manifest's pod was chosen to run in the last scan.

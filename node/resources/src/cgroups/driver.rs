@@ -46,8 +46,10 @@ impl Driver {
         }
     }
 
-    /// Chooses the cgroup driver for the containerd that the agent runs. The choice holds for one run of the agent. It is `wanted`, or else
-    /// systemd if systemd is running, but the driver of pods that already run is kept until the next boot.
+    /// Chooses the cgroup driver for the containerd that the agent runs. The choice holds for one run of the agent.
+    ///
+    /// The driver is `wanted` if that is set. Otherwise it is `systemd` if systemd is running, and `cgroupfs` if not. If pods already run
+    /// with the other driver, that driver is kept until the next boot.
     pub fn for_own_runtime(agent_dir: &Path, wanted: Option<CgroupDriver>) -> CgroupDriver {
         let wanted = match wanted {
             Some(setting) => setting.into(),
@@ -68,8 +70,11 @@ impl Driver {
         }
     }
 
-    /// Returns the cgroup driver that the runtime uses. `expected` is the driver of the agent's own containerd, which may be about to
-    /// replace a containerd with a different driver.
+    /// Asks the container runtime for its cgroup driver, and returns it.
+    ///
+    /// `expected` is the driver that the agent configures for its own containerd. If the runtime reports another one, this waits for a
+    /// limited time, because that containerd may be about to be replaced. If the runtime reports no driver, the result is `expected`, or
+    /// else `configured`, or else cgroupfs.
     pub(super) async fn in_use(
         runtime: &Cri,
         expected: Option<Driver>,

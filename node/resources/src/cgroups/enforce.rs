@@ -36,10 +36,12 @@ pub struct Dependencies {
 /// What to do if `kubepods` already has a memory or process limit that is lower than the one that the agent would set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lower {
-    /// Raise the limit. This applies at the agent's start, when the lower limit is from an earlier configuration.
+    /// Raises the existing limit of the `kubepods` cgroup to the one that the agent would set. This is done at the agent's start, when a
+    /// lower limit is left over from an earlier configuration.
     Raise,
-    /// Keep the lower limit. This applies once the agent is running: a lower limit was then set by an operator or by another node on the
-    /// same machine, and it protects the machine at least as well.
+    /// Keep the memory or process limit of the `kubepods` cgroup if it is lower than the one that the agent would set. This applies once
+    /// the agent is running. A lower limit was then set by an operator or by another node on the same machine, and it protects the machine
+    /// at least as well.
     Keep,
 }
 
@@ -96,7 +98,8 @@ pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
 }
 
 impl Cgroups {
-    /// Restores the limits of `kubepods` and of the QoS classes' cgroups.
+    /// Resets the limits of the `kubepods` cgroup and of the QoS classes' cgroups to the values that the agent has computed. `lower` says
+    /// whether a memory or process limit that is already lower is kept.
     pub(super) async fn restore_shared(
         &self,
         burstable_cpu_millis: i64,
@@ -118,7 +121,8 @@ impl Cgroups {
         outcome
     }
 
-    /// Restores the limits of the pods' cgroups. The pods are listed under the lock, so that no resize is undone.
+    /// Resets the limits of each pod's cgroup to those that the pod should have. `pods` returns the pods, and is called while the lock for
+    /// cgroup writes is held, so that no concurrent pod resize is undone.
     pub(super) async fn restore_pods(
         &self,
         pods: impl FnOnce() -> Vec<Arc<Pod>>,
@@ -142,7 +146,8 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Rewrites the limits of a cgroup that differ from `limits`, except a memory limit at which the kernel would kill at once.
+    /// Sets each limit of a cgroup that differs from its value in `limits`. A memory limit is not lowered if the cgroup uses so much memory
+    /// that the kernel would kill a process at once, and an error is returned for it.
     async fn restore(
         &self,
         cgroup: &Cgroup,

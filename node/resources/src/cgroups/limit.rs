@@ -44,7 +44,8 @@ impl Limit {
         }
     }
 
-    /// Returns the limit as the number in its cgroup file.
+    /// Returns the number that represents this limit in its cgroup file, or `None` if there is no limit. `unified` selects cgroup v2
+    /// instead of v1.
     pub(super) fn value(self, unified: bool) -> Option<u64> {
         match self {
             // Weights are 1 to 10000 where shares are 2 to 262144.

@@ -9,7 +9,8 @@ use super::tree::subdirectories;
 use super::{Cgroup, Cgroups, Driver, name};
 
 impl Cgroups {
-    /// Removes the empty cgroups of unknown pods that the last call returned as `suspects`, and returns the new suspects.
+    /// Removes the cgroups of unknown pods, but only once two calls in a row have found them empty. `suspects` holds the pod UIDs that the
+    /// previous call returned. Returns the UIDs of the unknown pods whose cgroups this call has found empty for the first time.
     pub(super) async fn remove_orphans(
         &self,
         is_known: impl Fn(&str) -> bool,

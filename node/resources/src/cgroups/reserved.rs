@@ -215,7 +215,7 @@ mod tests {
 
     /// Checks the default memory reservation for machines of several sizes against the table in docs/resources.md.
     #[test]
-    fn default_reservation_grows_with_the_machine_and_leaves_half_for_pods() {
+    fn default_reserved_memory_grows_with_the_machine_and_leaves_at_least_half_for_pods() {
         for (memory, agent, master) in [
             (256, 128, 128),
             (1024, 232, 401),

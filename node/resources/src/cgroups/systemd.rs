@@ -57,9 +57,11 @@ pub(super) async fn apply(slice: &str, unified: bool, limits: &[Limit]) -> Resul
     in_time(slice, change).await
 }
 
-/// Writes drop-ins that disable the default dependencies of the pods' slices. With those, systemd would end containers at a shutdown before
-/// their preStop hooks have run. A transient unit's own property comes too late: systemd has loaded the slice by then, and keeps its
-/// conflict with `shutdown.target`.
+/// Writes systemd drop-in files that set `DefaultDependencies=no` for the pods' slices. With the default dependencies, systemd would end
+/// containers at a shutdown before their preStop hooks have run.
+///
+/// Setting the property when a slice is created as a transient unit does not work. systemd has already loaded the slice by then, and keeps
+/// its conflict with `shutdown.target`.
 fn disable_default_dependencies() -> Result<(), CgroupError> {
     const TEXT: &str = "# Written by Xebec.\n[Unit]\nDefaultDependencies=no\n";
     for folder in DROP_IN_FOLDERS {

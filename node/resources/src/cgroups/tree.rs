@@ -116,7 +116,8 @@ impl Tree {
         outcome
     }
 
-    /// Enables the controllers from the root down to `directory`.
+    /// Enables the cgroup controllers, such as `cpu` and `memory`, for `directory`, by writing `cgroup.subtree_control` in each of its
+    /// ancestors from the root down.
     fn delegate(&self, directory: &Path) {
         let above = directory.ancestors().skip(1);
         let above: Vec<&Path> = above.take_while(|p| p.starts_with(&self.root)).collect();

@@ -18,7 +18,7 @@ pub(super) type Assignment = BTreeMap<String, CpuSet>;
 /// The exclusive CPUs of all pods, keyed by pod uid.
 pub(super) type Assignments = BTreeMap<String, Assignment>;
 
-/// Why a pod gets no CPUs, in the kubelet's words.
+/// The reason why the CPU manager cannot assign exclusive CPUs to a pod. The messages are the same as the kubelet's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmitError {
     #[error(

@@ -109,7 +109,7 @@ fn cpu_topology_is_read_from_sysfs() {
 }
 
 #[test]
-fn only_whole_cpus_of_guaranteed_pods_are_exclusive() {
+fn only_containers_of_guaranteed_pods_that_request_whole_cpus_get_exclusive_cpus() {
     let counts = |pod: &Pod| -> Vec<usize> { wanted(pod).iter().map(|(_, n)| *n).collect() };
     let mut pod = pod("a", &[(1000, false)], &[1500, 2000]);
     assert_eq!(counts(&pod), [1, 2]);
@@ -236,7 +236,7 @@ proptest! {
     })]
 
     #[test]
-    fn no_cpu_has_two_owners(
+    fn no_cpu_is_ever_assigned_exclusively_to_two_pods(
         shape in (1..3u32, 2..5u32, 1..3u32),
         options in any::<(bool, bool)>(),
         steps in prop::collection::vec(step(), 1..20),

@@ -1,7 +1,8 @@
-//! Dynamic resource allocation on the node: drivers prepare a claim before its first pod starts, and unprepare it after its last
-//! has stopped.
+//! Dynamic resource allocation on the node. A DRA driver prepares a ResourceClaim before the first pod that uses it starts, and unprepares
+//! the claim after the last such pod has stopped.
 //!
-//! A claim is checkpointed before a driver hears of it, so that whatever may have been prepared is unprepared.
+//! A claim is written to the checkpoint before its driver is called. That way, every claim that may have been prepared is eventually
+//! unprepared.
 //!
 //! Upstream: `pkg/kubelet/cm/dra/manager.go`.
 

@@ -68,7 +68,8 @@ pub enum AllocateError {
     Checkpoint(#[from] CheckpointError),
 }
 
-/// One extended resource of a device plugin. Only its name is checkpointed, so that pods which request it wait for its plugin.
+/// One extended resource that a device plugin provides. The checkpoint stores only the resource's name. After a restart of the agent, that
+/// name makes pods which request the resource wait for its plugin.
 #[derive(Serialize, Deserialize)]
 struct Resource {
     #[serde(skip)]
@@ -76,7 +77,7 @@ struct Resource {
     /// The devices as the plugin last listed them, keyed by ID.
     #[serde(skip)]
     devices: BTreeMap<String, pb::Device>,
-    /// The time since which no plugin has listed the devices.
+    /// The time since which this resource has had no device plugin that lists its devices, or `None` while it has one.
     #[serde(skip, default = "just_now")]
     gone_since: Option<Instant>,
 }
@@ -147,7 +148,7 @@ impl State {
     }
 
     /// Returns a device request for each of the container's resource limits that a device plugin serves. The requests are also recorded, so
-    /// that their resources are not forgotten while the pod waits for devices.
+    /// that the agent keeps tracking the requested resource names while the pod waits for devices.
     fn requests<'a>(&mut self, pod: &'a Pod, container: &'a Container) -> Vec<Request<'a>> {
         let limits = container.resources.iter().flat_map(|r| &r.limits);
         let mut requests = Vec::new();

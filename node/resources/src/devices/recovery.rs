@@ -14,7 +14,8 @@ use super::dra::Claim;
 
 const ANNOTATION: &str = "xebec.io/devices";
 
-/// The value of a container's device annotation, as JSON.
+/// The devices and claims that were allocated to a container. It is stored as JSON in the container's annotation `xebec.io/devices`, from
+/// which a restarted agent recovers the allocation.
 #[derive(Serialize, Deserialize)]
 struct Record {
     /// The container's device IDs, by resource.
@@ -37,8 +38,8 @@ impl Devices {
         Some((ANNOTATION.into(), serde_json::to_string(&record).ok()?))
     }
 
-    /// Recovers the device assignments from the runtime's containers; once it has succeeded, it does nothing. No device is handed out
-    /// before that.
+    /// Recovers the device assignments from the containers in the runtime. After its first success, further calls do nothing. No device is
+    /// allocated until it has succeeded.
     pub(super) async fn recover(&self) -> Result<(), Status> {
         let recover = || async {
             if !self.cri.gate().lists_are_complete() {

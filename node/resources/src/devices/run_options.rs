@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_that_would_ignore_cdi_devices_is_an_error() {
+    fn container_with_cdi_devices_fails_if_the_runtime_does_not_support_cdi() {
         let check = |name: &str, version: &str, config: &str| {
             let version = cri::VersionResponse {
                 runtime_name: name.into(),

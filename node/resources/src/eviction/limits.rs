@@ -27,7 +27,8 @@ const STORAGE: &str = "ephemeral-storage";
 /// The factor by which the pause after measuring disk usage exceeds the time that the measurement took. The pause is at most a minute.
 const PAUSE_FACTOR: u32 = 50;
 
-/// Evicts the pods that exceed their storage limits. It measures every 10 s, and sooner while the disk fills. Never returns.
+/// Evicts the pods that exceed their ephemeral storage limits. It measures their usage every 10 s, and sooner when `disk_fills` signals
+/// that the disk is filling up. Never returns.
 pub(super) async fn enforce(evictor: Evictor, disk_fills: Arc<Notify>) {
     loop {
         let _ = timeout(MAX_INTERVAL - STEADY_INTERVAL, disk_fills.notified()).await;

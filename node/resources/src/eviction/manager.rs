@@ -51,7 +51,7 @@ struct Loop {
     pressure: Pressure,
     rules: Rules,
     observer: Observer,
-    /// The last time at which each signal had no pod to evict.
+    /// For each eviction signal, the last time at which its threshold was met but no pod could be evicted.
     gave_up: BTreeMap<Signal, Instant>,
     /// The free bytes of the node's disk at the last observation.
     disk_free: u64,
@@ -62,7 +62,7 @@ struct Loop {
 }
 
 impl Manager {
-    /// Runs the eviction loop of one node condition. Never returns.
+    /// Runs the eviction loop for one kind of node pressure, such as memory pressure or disk pressure. Never returns.
     pub(super) async fn run(self, pressure: Pressure) {
         let deps = self.evictor.deps.clone();
         let is_master = deps.config.settings.is_some();
@@ -152,7 +152,7 @@ impl Loop {
         });
     }
 
-    /// Observes a signal again, and returns its shortage if there still is one.
+    /// Reads the eviction signals again, and returns the resource shortage that `signal` shows, or `None` if there no longer is one.
     fn recheck(&mut self, signal: Signal) -> Option<Shortage> {
         self.observe();
         self.rules.shortage_of(signal)
@@ -192,7 +192,8 @@ impl Loop {
         }
     }
 
-    /// Deletes kept data of deleted local volumes on the signal's filesystem. Returns whether there was any.
+    /// Frees space on the file system that the eviction `signal` measures, by removing the data that the node still keeps of deleted local
+    /// volumes. Returns whether any such data was removed.
     async fn remove_kept_volumes(&mut self, signal: Signal) -> bool {
         let Some(shortage) = self.recheck(signal) else {
             return false;
@@ -212,8 +213,8 @@ impl Loop {
         true
     }
 
-    /// Deletes dead containers and unused images, if they are on the signal's filesystem. Returns early if pods write so fast that the disk
-    /// would be full first.
+    /// Deletes dead containers and unused images, if they are on the filesystem that the eviction `signal` measures. Returns early if pods
+    /// write so fast that the disk would be full before the deletion has finished.
     async fn collect_garbage(&mut self, signal: Signal) {
         let device = |signal| measure::device_of(self.observer.filesystem(signal));
         if device(signal) != device(Signal::ImageFs) {
@@ -248,8 +249,8 @@ impl Loop {
         }
     }
 
-    /// Returns whether the pods are about to fill the disk while the shortage continues, even after the space of the `evicted` pod is
-    /// freed.
+    /// Returns whether the pods' disk usage grows so fast that they are about to fill the disk. It can be true only while `signal` has an
+    /// urgent shortage that would remain even after the space of the `evicted` pod is freed.
     async fn pods_fill_disk(
         &self,
         signal: Signal,

@@ -13,8 +13,9 @@ use std::path::Path;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-/// The number of equal parts into which the node's memory is divided by the usage thresholds that are registered with cgroup v1. The
-/// thresholds are never moved, because the kernel waits for all CPUs when one is set.
+/// The number of equal parts into which the node's memory is divided for notifications on cgroup v1. A memory usage threshold is registered
+/// at each boundary between two parts. The thresholds are never changed afterwards, because the kernel waits for all CPUs whenever one is
+/// set.
 const MARKS: u64 = 16;
 
 /// A file descriptor that becomes readable when the memory cgroup sends a notification.
@@ -39,8 +40,8 @@ impl Notifier {
         Ok(Notifier(node_io::async_fd(events)?))
     }
 
-    /// Creates a notifier for cgroup v2 that watches `memory.events` of `root`, or else of `pods`, since the host's own root has no such
-    /// file.
+    /// Creates a notifier for cgroup v2. It watches the file `memory.events` of the cgroup `root`. If that fails, it watches the file of
+    /// the cgroup `pods`, because the host's real root cgroup has no such file.
     pub(super) fn v2(root: &Path, pods: &Path) -> io::Result<Notifier> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let watch = |group: &Path| {
@@ -50,7 +51,7 @@ impl Notifier {
         Ok(Notifier(node_io::async_fd(events)?))
     }
 
-    /// Waits for a notification that has come since the last call.
+    /// Waits for a notification from the memory cgroup. Returns at once if one has arrived since the last call.
     pub(super) async fn notified(&self) {
         let Ok(mut ready) = self.0.readable().await else {
             return std::future::pending().await;

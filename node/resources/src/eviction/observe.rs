@@ -107,7 +107,8 @@ fn left(all: u64, used: u64) -> Supply {
     Supply { free, all }
 }
 
-/// Combines nested limits into the tightest supply: the smallest free amount and the smallest capacity among them.
+/// Combines several limits on the same resource, all of which apply at once. Returns the smallest free amount and the smallest capacity
+/// among them, or `None` if all limits are `None`.
 fn scarcest<const N: usize>(limits: [Option<Supply>; N]) -> Option<Supply> {
     limits.into_iter().flatten().reduce(|a, b| Supply {
         free: a.free.min(b.free),

@@ -18,7 +18,8 @@ use super::rules::{Kind, Shortage};
 pub(super) struct Candidate {
     pub(super) pod: Arc<Pod>,
     pub(super) used: u64,
-    /// The usage of each container by name, as far as it is known.
+    /// How much of the scarce resource each of the pod's containers uses, keyed by container name. Containers whose usage is unknown are
+    /// missing.
     pub(super) containers: BTreeMap<String, u64>,
 }
 

@@ -122,7 +122,7 @@ fn master_keeps_resources_free_for_the_store_even_without_eviction_thresholds() 
 }
 
 #[test]
-fn node_with_steady_usage_is_observed_rarely() {
+fn eviction_signals_of_a_node_with_steady_usage_are_measured_only_every_1_to_10_seconds() {
     for (free, seconds) in [(20_000, 10), (4196, 4), (101, 1), (50, 1)] {
         let mut node = Node::new(Pressure::Memory, false, |_| {});
         for time in [0, 10] {

@@ -9,12 +9,12 @@ use node_core::thresholds::Resource;
 
 /// The observation interval when no threshold is near, the same as the kubelet's.
 pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// The minimum observation interval while no signal is falling.
+/// The minimum interval between two measurements of the eviction signals, as long as no signal is falling towards its threshold.
 pub(super) const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// A signal counts as falling if it would reach its threshold within this number of seconds.
 const FALLING_SECONDS: u64 = 60;
-/// The duration of the shortest graceful termination, in seconds.
+/// The time in seconds that the shortest graceful termination of a pod takes.
 const TERMINATION_SECONDS: u64 = 3;
 
 /// Returns the amount of a resource that one pod is assumed to be able to consume per second.
@@ -26,7 +26,7 @@ fn assumed_rate(resource: Resource) -> u64 {
     }
 }
 
-/// The range of times at which to observe the signals again.
+/// The earliest and the latest time from now at which the eviction signals, such as available memory, should be measured again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interval {
     /// The shortest time from now in which an eviction threshold could be reached.

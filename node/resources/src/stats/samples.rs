@@ -1,6 +1,7 @@
-//! Samples of CPU time from recent requests. The current CPU usage is the increase since one of these samples.
+//! Samples of CPU time, taken during recent requests for resource statistics. The current CPU usage is computed from the increase in CPU
+//! time since one of these samples.
 //!
-//! Nothing is sampled without a request. A request after a pause waits for a short first measurement.
+//! Samples are taken only when statistics are requested. The first request after a pause therefore waits for a short initial measurement.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -14,14 +15,15 @@ use parking_lot::Mutex;
 const PREFERRED_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 /// The age after which a CPU sample is discarded, since it says nothing about current usage.
 const MAX_SAMPLE_AGE: SignedDuration = SignedDuration::from_secs(60);
-/// How long the first measurement takes; no rate is reported for a shorter window.
+/// The shortest time between two samples from which a CPU usage rate is computed. The first measurement, which has no earlier sample, waits
+/// this long.
 pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
 /// The maximum number of CPU samples that are kept.
 const SAMPLES_LIMIT: usize = 16;
 
 /// The CPU time used, in nanoseconds, keyed by container id. The CPU time of the whole node is under the key [`NODE`].
 pub type Counters = HashMap<String, u64>;
-/// The key of the whole node's CPU counter among those of the containers.
+/// The key under which a sample holds the CPU time of the whole node, in the same map as the CPU times of the containers.
 pub const NODE: &str = "";
 /// The name of the system container that represents all pods together in the node's statistics.
 pub const PODS: &str = "pods";
@@ -46,7 +48,8 @@ pub struct Rate {
 pub struct Samples(Mutex<VecDeque<Sample>>);
 
 impl Samples {
-    /// Returns the best earlier sample from which to measure the usage at `now`.
+    /// Returns the earlier sample against which to compute the CPU usage at `now`: the newest one that is at least `PREFERRED_WINDOW` old,
+    /// or else the oldest one. Samples younger than `MIN_WINDOW` or older than `MAX_SAMPLE_AGE` are not considered.
     pub(crate) fn baseline(&self, now: Timestamp) -> Option<Sample> {
         let samples = self.0.lock();
         let age = |sample: &&Sample| now.duration_since(sample.at);
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn baseline_is_the_newest_sample_that_is_old_enough() {
+    fn cpu_usage_rate_is_computed_from_the_newest_sample_that_is_old_enough() {
         for (kept, now, expect) in [
             (&[][..], 0, None),
             (&[0], 0, None),
@@ -134,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_usage_is_the_increase_over_the_window() {
+    fn cpu_usage_is_the_increase_in_cpu_time_divided_by_the_time_between_two_samples() {
         let created = |seconds: i64| i64::try_from(at(seconds).as_nanosecond()).expect("a time");
         let now = sample(20, 3_000_000_000);
         let rate = |before: Sample, created_at: i64| {

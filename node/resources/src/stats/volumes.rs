@@ -26,7 +26,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a statistics request waits for volume sizes that are still being measured.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The plugins whose volumes report their own usage.
+/// The directory names of the volume plugins whose volumes report their own disk usage.
 const OF_DRIVERS: [&str; 3] = [
     "kubernetes.io~csi",
     "kubernetes.io~local-volume",
@@ -128,7 +128,8 @@ fn by_driver(published: Published) -> Option<Volume> {
     })
 }
 
-/// Lists the volumes in a pod's directory, without their sizes. Volumes whose drivers report usage are not counted file by file.
+/// Lists the volumes in a pod's directory, without their sizes. Volumes whose drivers report their own usage are left out, so that their
+/// files are not counted one by one.
 pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let plugins = entries(&directory.join("volumes"));
@@ -181,8 +182,8 @@ impl Sizes {
         }
     }
 
-    /// Returns the paths that are due to be measured, and marks them so that no other caller measures them too. Drops the cached sizes that
-    /// nobody requests.
+    /// Returns those of `paths` whose disk usage is due to be measured again, and marks them so that no other caller measures them too. It
+    /// also drops the cached sizes of paths that have not been requested for a long time.
     fn due<'a>(&self, paths: impl Iterator<Item = &'a Path>, now: Instant) -> Vec<PathBuf> {
         let mut cache = self.0.lock();
         cache.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);

@@ -223,14 +223,15 @@ pub(super) fn base(
     Table::try_from(config).expect("TOML can hold any JSON object without null")
 }
 
-/// Whether containerd is started with its CRI plugin. It runs without CRI only to be repaired.
+/// Whether containerd is started with its CRI plugin. It is started without that plugin only while the agent repairs containerd's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plugins {
     WithCri,
     WithoutCri,
 }
 
-/// Renders containerd's configuration file as text.
+/// Renders containerd's configuration file as text, with `state` as containerd's state directory. `plugins` says whether the CRI plugin is
+/// disabled.
 pub(super) fn render(config: &Table, state: &Path, plugins: Plugins) -> String {
     let mut config = config.clone();
     config.insert("state".into(), path_value(state));

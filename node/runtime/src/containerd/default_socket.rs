@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_socket_path_is_linked_only_if_it_is_free() {
+    fn containerd_default_socket_path_gets_a_link_only_if_no_other_program_uses_it() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = |name: &str| directory.path().join(name);
         std::fs::write(at("socket"), "").expect("another's");

@@ -23,8 +23,8 @@ pub(super) struct Desired {
 }
 
 impl Containerd {
-    /// Builds containerd's desired configuration. It also writes the `hosts.toml` files, which need no restart, and updates the health
-    /// checks of the operator's files.
+    /// Builds containerd's desired configuration. It also writes the `hosts.toml` files, which take effect without a restart, and updates
+    /// the health checks that report problems in the administrator's drop-in files and `registries.yaml`.
     pub(super) fn desired(&self) -> Result<Desired, ContainerdError> {
         let (paths, options) = (&self.paths, &self.options);
         let facts = config::machine_facts(paths)?;

@@ -11,7 +11,8 @@ use super::config::{CRI_PLUGIN, IMAGES_PLUGIN, table_at};
 use super::handlers;
 use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
 
-/// The drop-in files of the machine's own containerd. Installers of runtimes, such as NVIDIA's, write there.
+/// The directory with the drop-in configuration files of the containerd that is installed on the machine itself. Installers of container
+/// runtimes, such as NVIDIA's, write their files there.
 pub(super) const MACHINE_FOLDER: &str = "/etc/containerd/conf.d";
 /// The plugin under which version 3 of the configuration format has the CRI settings that are not about images.
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
@@ -124,8 +125,8 @@ impl DropIn {
     }
 }
 
-/// Extracts from one of the machine's drop-in files only the runtimes other than runc, and gives them the node's cgroup driver. The rest of
-/// such a file describes another containerd.
+/// Extracts the runtimes other than runc from one of the host's containerd drop-in files, and gives them the node's cgroup driver. The rest
+/// of the file is ignored, because it configures the host's containerd and not the agent's.
 fn added_runtimes(mut file: Table, systemd_cgroup: bool) -> Table {
     let mut runtimes = std::mem::take(table_at(&mut file, &RUNTIMES));
     runtimes.remove(handlers::DEFAULT);
@@ -201,12 +202,15 @@ pub(super) struct Search {
     /// The drop-in files that have been identified once as the reason why containerd does not start. They are tried again, since containerd
     /// may have failed for a transient reason.
     warned: Vec<DropIn>,
-    /// The files that are left out until their text changes, each with its error.
+    /// The containerd drop-in files that were rejected, each with its error. They are left out of containerd's configuration until their
+    /// content changes.
     rejected: Vec<(DropIn, String)>,
 }
 
 impl Search {
-    /// Records that containerd exited before it responded, with `last` as the last of its drop-in files.
+    /// Records that containerd exited with `error` before it responded. `last` is the last drop-in file in the configuration that it was
+    /// started with, and is left out of the next start. If `last` is `None`, containerd fails even without drop-in files, so none of them
+    /// is suspected any longer.
     pub(super) fn failed(&mut self, last: Option<&DropIn>, error: String) {
         match last {
             Some(last) => self.suspects.push((last.clone(), error)),

@@ -27,7 +27,8 @@ const REGISTRY_VARIABLES: [&str; 8] = [
 pub(super) struct Fingerprint(pub(super) String);
 
 impl Fingerprint {
-    /// Returns the fingerprint of a containerd that would be started now.
+    /// Returns the fingerprint that containerd would have if it were started now. A fingerprint identifies containerd's configuration, its
+    /// binary, its shim and its environment.
     pub(super) fn desired(config: &str, facts: &MachineFacts) -> Fingerprint {
         let environment = REGISTRY_VARIABLES.map(std::env::var_os);
         Fingerprint::of_parts([
@@ -44,7 +45,8 @@ impl Fingerprint {
         Fingerprint(parts.join(","))
     }
 
-    /// Reads the fingerprint of a running containerd.
+    /// Returns the fingerprint of the configuration, programs and environment that the running containerd `pid` was started from. The
+    /// fingerprint is read from an environment variable of that process.
     pub(super) fn of_process(pid: i32) -> Fingerprint {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let environment = String::from_utf8_lossy(&environment);

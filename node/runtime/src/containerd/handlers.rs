@@ -94,8 +94,8 @@ pub(super) fn names(config: &mut Table) -> BTreeSet<String> {
     table_at(config, &RUNTIMES).keys().cloned().collect()
 }
 
-/// Sets the node's cgroup driver on all runtime handlers in containerd's configuration that have the option `SystemdCgroup`. Returns
-/// `false` if one of them was set to the other driver.
+/// Sets the option `SystemdCgroup` to `systemd` for every runtime handler in containerd's configuration that uses the runc shim. Returns
+/// `false` if one of these handlers was previously set to the other cgroup driver.
 pub(super) fn set_cgroup_driver(config: &mut Table, systemd: bool) -> bool {
     let mut all_agree = true;
     for (_, runtime) in table_at(config, &RUNTIMES) {

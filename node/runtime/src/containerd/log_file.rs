@@ -41,7 +41,8 @@ fn rotate_above(path: &Path, max_bytes: u64) -> std::io::Result<()> {
     }
 }
 
-/// The error with which containerd exited: it is among the last lines, unless containerd was killed.
+/// Returns the fatal error with which containerd exited, taken from the last lines of its log at `path`. Returns `None` if there is no such
+/// line, as when containerd was killed.
 pub(super) fn fatal_error(path: &Path) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_containerd_log_is_rotated_and_fatal_errors_are_found() {
+    fn fatal_error_is_extracted_from_the_containerd_log_and_the_log_is_rotated_above_its_limit() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("containerd.log");
         rotate_above(&path, 10).expect("a missing log is fine");

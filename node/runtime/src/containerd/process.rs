@@ -13,7 +13,7 @@ use super::config::{MachineFacts, Paths};
 use super::fingerprint::Fingerprint;
 use super::{ContainerdError, fingerprint, log_file};
 
-/// The processes that were started with this configuration file.
+/// Returns the containerd processes that were started with the configuration file `config`.
 pub(super) fn started_with(config: &Path) -> Vec<Process> {
     let is_one = |at: &Path| {
         let line = std::fs::read_to_string(at.join("cmdline")).ok()?;

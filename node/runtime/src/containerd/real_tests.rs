@@ -351,7 +351,8 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     agent
 }
 
-/// Simulates a full disk: containerd cannot write a container's status at its start, so CRI leaves the container out.
+/// Checks that the agent recovers containers that containerd's CRI plugin no longer lists. The test simulates a full disk: when containerd
+/// starts, it cannot write a container's status file, so the CRI plugin leaves that container out of its lists.
 async fn lose_containers(agent_dir: PathBuf) {
     let agent = Agent::start(&agent_dir).await;
     import(&agent).await;

@@ -23,7 +23,8 @@ const CRI_EXTENSIONS: [&str; 2] = [
     "io.cri-containerd.sandbox.metadata",
 ];
 
-/// Returns the ids of the containers and sandboxes that CRI has created but does not list.
+/// Returns the ids of the containers and sandboxes that exist in containerd and were created by its CRI plugin, but that are missing from
+/// the CRI plugin's lists.
 pub(super) async fn unlisted(cri: &Cri) -> Result<Vec<String>, Status> {
     let mut listed: HashSet<String> = HashSet::new();
     listed.extend(cri.list_sandboxes(&[]).await?.into_iter().map(|s| s.id));
@@ -46,7 +47,8 @@ pub(super) fn is_name_conflict(error: &str) -> bool {
     error.contains("failed to reserve")
 }
 
-/// Returns the ids of all but the newest container of each name. The agent has only ever seen the newest.
+/// Returns the ids of the containers that have the same CRI name as a newer container. The agent has only ever seen the newest container of
+/// each name.
 pub(super) fn duplicates(mut containers: Vec<Container>) -> Vec<String> {
     containers.sort_by_key(|c| std::cmp::Reverse(c.created_at));
     let mut names = HashSet::new();
@@ -60,7 +62,7 @@ fn cri_name(extensions: &HashMap<String, super::api::Any>) -> Option<String> {
     Some(record["Metadata"]["Name"].as_str()?.to_owned())
 }
 
-/// Removes a container through CRI, and first its task if that was leaked.
+/// Removes a container through CRI. If that fails because containerd has leaked the container's task, it deletes the task and tries again.
 pub async fn remove_container(cri: &Cri, id: &str) -> Result<(), Status> {
     match cri.try_remove_container(id).await {
         Err(status) if has_leaked_task(&status) => {

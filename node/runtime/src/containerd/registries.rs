@@ -178,7 +178,7 @@ pub(super) enum RegistryError {
 pub(super) struct Registries {
     /// The text of the version of `registries.yaml` that is in effect.
     text: String,
-    /// The text of `hosts.toml`, by the name of its folder.
+    /// The content of each `hosts.toml` file for containerd, keyed by the name of the registry folder that holds the file.
     hosts: BTreeMap<String, String>,
     /// The registry credentials, as the table `registry.configs` of containerd's configuration.
     credentials: Table,

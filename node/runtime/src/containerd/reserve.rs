@@ -12,15 +12,15 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 const FILES: u64 = 64;
 const FILE_BYTES: u64 = 64 << 10;
-/// The number of files of the disk reserve that are released at once. Whatever fills the disk may take the space before containerd does, so
-/// the reserve is released in several pieces.
+/// The number of placeholder files that are deleted at once to free space for containerd when the disk is full. These files reserve space
+/// for that case. They are deleted a few at a time, because whatever fills the disk may take the freed space before containerd does.
 const FILES_PER_PIECE: usize = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Reserve(pub(super) PathBuf);
 
 impl Reserve {
-    /// Returns whether the disk has enough free bytes and inodes for `times` copies of the reserve.
+    /// Returns whether the disk has `times` times as many free bytes and inodes as the full disk space reserve for containerd takes.
     fn fits(&self, times: u64) -> bool {
         let Ok(disk) = DiskSpace::of(self.0.parent().unwrap_or(Path::new("/"))) else {
             return true;
@@ -37,7 +37,7 @@ impl Reserve {
         self.0.join(number.to_string())
     }
 
-    /// Creates the missing files of the reserve, unless the disk is nearly full.
+    /// Creates the missing placeholder files that reserve disk space and inodes for containerd. Does nothing if the disk is nearly full.
     pub(super) fn fill(&self) -> io::Result<()> {
         // The last to be made, and the first to be released.
         if self.file(FILES - 1).exists() || !self.fits(4) {

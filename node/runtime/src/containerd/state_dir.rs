@@ -27,7 +27,8 @@ const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
 /// The directory in which runc keeps its own state, under each container's id.
 pub(super) const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
 
-/// Returns containerd's state directory under `/run`, and the legacy one. Each agent directory has its own, however its path is spelled.
+/// Returns two paths for containerd's state directory: the current one under `/run`, and the legacy one inside `agent_dir`. The current
+/// path is derived from the canonical form of `agent_dir`, so each agent directory has exactly one.
 pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
     let real = agent_dir.canonicalize();
     let real = real.as_deref().unwrap_or(agent_dir);
@@ -85,7 +86,8 @@ fn bundles(state: &Path) -> impl Iterator<Item = std::fs::DirEntry> + use<> {
     entries.into_iter().flatten().flatten()
 }
 
-/// Removes a state directory whose processes have all ended, with what they left elsewhere below `/run`.
+/// Removes containerd's state directory `state`, after all of its containers and shims have ended. It also removes the runc state and the
+/// shim sockets that they left elsewhere below `/run`.
 fn clear(state: &Path) -> io::Result<()> {
     let Ok(state) = state.canonicalize() else {
         return Ok(());

@@ -29,7 +29,8 @@ const MAX_DELAY: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// How often containerd is probed, and its disk is checked.
 pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(2);
-/// How often containerd's programs and the operator's files are checked while nothing changes.
+/// How often the agent checks whether containerd's binaries or the operator's configuration files have changed, in which case containerd
+/// must be restarted. This interval applies as long as no change has been seen.
 const UPDATE_PERIOD: Duration = Duration::from_secs(7);
 /// The timeout of a probe of containerd.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -252,9 +253,10 @@ impl Containerd {
         Ok(Some(changes))
     }
 
-    /// Waits until CRI lists all existing containers, and then allows containers to be created. Returns only if containerd must be
-    /// restarted to load the unlisted containers. `is_reload` says that it was already restarted for this reason, in which case they are
-    /// removed instead.
+    /// Waits until CRI lists all existing containers, and then allows containers to be created.
+    ///
+    /// The function returns only if containerd must be restarted to load containers that CRI does not list. `is_reload` says that
+    /// containerd was already restarted for this reason. In that case the unlisted containers are removed instead.
     async fn until_reload(&self, is_reload: bool) {
         let mut was_unlisted = false;
         loop {
@@ -286,8 +288,8 @@ impl Containerd {
         std::future::pending().await
     }
 
-    /// Periodically rotates containerd's log and refills the disk space that is reserved for containerd. While the disk is full, it
-    /// releases a piece of that reserve whenever a container's exit has not been reported. Never returns.
+    /// Periodically rotates containerd's log and refills the disk space that is reserved for containerd. While the disk is full, it instead
+    /// frees a part of that reserve whenever a container has exited and containerd has not reported the exit. Never returns.
     async fn maintain_disk(&self) -> Infallible {
         loop {
             if !self.reserve.disk_is_full() {

@@ -1,5 +1,5 @@
-//! Delays the creation of sandboxes and containers while the runtime responds but is not fit to create them. All other calls go on, so pods
-//! can still be deleted.
+//! Delays the creation of sandboxes and containers while the runtime responds but is not ready to create them, for example because it does
+//! not list all existing containers yet. All other calls go through, so pods can still be deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use k8s_cri::v1 as cri;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tonic::Status;
 
-/// How long the creation of a sandbox or container waits while the runtime is not fit to create them. After that it fails, and the error
-/// says why it was held back.
+/// How long the creation of a sandbox or container waits while the runtime responds but is not ready to create it, for example because the
+/// pause image may be missing. After that time the creation fails, and the error says why it was delayed.
 const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A reason why no sandbox or container may be created yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hold {
-    /// CRI may not list all containers yet, so a container could be created twice.
+    /// The runtime's CRI service may not list all existing containers yet, so the agent could create a container a second time.
     Containers,
-    /// Image layers may be damaged, or the pause image may be missing.
+    /// No sandbox or container may be created, because image layers may be damaged or the pause image may be missing.
     Images,
 }
 

@@ -131,7 +131,8 @@ impl Provider {
         }
     }
 
-    /// Returns the cache of a service account, or that of the node. It also drops the caches whose responses have all expired.
+    /// Returns the cache of this credential provider's responses for the service account `account`, or the cache for requests without a
+    /// service account if it is `None`. It also drops the caches whose responses have all expired.
     fn cache(&self, account: Option<&Account>) -> Arc<Cache> {
         let scope = account.map(|account| Scope {
             account_uid: account.uid.clone(),

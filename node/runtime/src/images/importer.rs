@@ -30,7 +30,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 const FIRST_RETRY: Duration = Duration::from_secs(4);
 /// The maximum backoff after an import failed because of the node, such as a full disk.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
-/// The maximum backoff after an import failed for a reason other than the node. It is long because a damaged archive may be large.
+/// The maximum backoff after an image import failed for a cause that is not a problem of the node, such as a damaged archive. It is long
+/// because a damaged archive may be large, which makes each retry expensive.
 const MAX_DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The prefix of the references that containerd gives the blobs of an import while they are written.
 const IMPORT_INGESTS: &str = "tar-";
@@ -49,7 +50,7 @@ pub(super) struct Importer {
     record: Record,
     /// The failed imports, keyed by the archive's name.
     failures: HashMap<String, Failure>,
-    /// Whether an imported image may still lack its `NAME@DIGEST` name.
+    /// Whether some image that was imported into the runtime may not have been given its additional name of the form `NAME@DIGEST` yet.
     needs_digest_names: bool,
 }
 
@@ -248,13 +249,15 @@ impl Importer {
     }
 }
 
-/// Returns an image's name by digest, or `None` if the name already has a digest.
+/// Returns the image reference `REPOSITORY@DIGEST` for the tagged image `name`. Returns `None` if `name` already has a digest, or has no
+/// tag.
 fn by_digest(name: &str, digest: &str) -> Option<String> {
     let (repository, tag) = name.rsplit_once(':')?;
     (!name.contains('@') && !tag.contains('/')).then(|| format!("{repository}@{digest}"))
 }
 
-/// The backoffs of one archive, by the cause of the failure.
+/// The two retry backoffs for importing one image archive. One is for failures that the node causes, such as a full disk, and the other is
+/// for failures that suggest a damaged archive.
 #[derive(Clone, Copy)]
 struct Backoffs {
     node: Backoff,

@@ -20,8 +20,8 @@ pub struct Credential {
     pub auth: AuthConfig,
     /// The hash of the user and password. Credentials with equal hashes give access to the same images.
     pub hash: String,
-    /// The uid of the Secret, or of the service account for which a provider returned the credential. It is empty for the node's own
-    /// credentials.
+    /// The uid of the credential's source: either an image pull Secret, or the service account for which a credential provider returned it.
+    /// It is empty for the node's own credentials.
     pub secret: String,
 }
 
@@ -123,7 +123,8 @@ pub(crate) fn credentials<'a>(
     Ok(matching(image, all))
 }
 
-/// Returns the credentials in `all`, each given with its key, that apply to the image, the most specific first.
+/// Returns the credentials that apply to `image`, the most specific first. `all` holds each credential with the registry or repository
+/// pattern that it is for.
 pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<Credential> {
     let name = full_name(image);
     all.sort_by(|(a, _), (b, _)| b.cmp(a));

@@ -121,8 +121,8 @@ fn save(path: &Path, snapshotter: &str, layers: &Synced) -> io::Result<()> {
     )?)
 }
 
-/// Returns the identity of one unpacking of a layer. The name is not enough, since a layer that was removed and unpacked again has the same
-/// name but other files.
+/// Returns a string that identifies one unpacked copy of an image layer: its name and its creation time. The name alone is not enough,
+/// because a layer that was removed and unpacked again has the same name but different files.
 fn identity(layer: &Snapshot) -> String {
     let created = layer.created_at.unwrap_or_default();
     format!("{} {}.{:09}", layer.name, created.seconds, created.nanos)
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshots_on_top_of_an_unsynced_layer_are_removed_first() {
+    fn snapshots_based_on_an_unsynced_image_layer_are_removed_before_that_layer() {
         let (active, committed) = (2, 3);
         let snapshots = [
             ("base", "", committed),

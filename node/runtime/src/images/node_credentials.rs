@@ -27,7 +27,8 @@ fn load_providers(options: &RuntimeConfig) -> Option<Result<Vec<Provider>, Confi
     Some(credential_provider::load(path.or(default)?, bin_dir))
 }
 
-/// Returns why the agent could not use its credential providers, for `xebec check`.
+/// Returns the reason why the agent would be unable to load the configured image credential providers, or `None` if there is no problem.
+/// `xebec check` reports it.
 pub fn check_credential_providers(options: &RuntimeConfig) -> Option<String> {
     Some(load_providers(options)?.err()?.to_string())
 }

@@ -1,6 +1,6 @@
 //! The record of which images were imported from which archive, so that an unchanged archive is not read again at every start.
 //!
-//! It must not know how an import is done.
+//! This module must not depend on how an archive is imported.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -70,7 +70,8 @@ impl Record {
             .map_err(|error| ImageError::file("cannot write", path, error.source))
     }
 
-    /// Returns whether an archive is unchanged and all of its images are still present.
+    /// Returns whether the image archive needs no new import: its file still has the recorded `stamp`, and all images that were imported
+    /// from it are in `present`.
     pub(super) fn holds(&self, archive: &str, stamp: Stamp, present: &[String]) -> bool {
         self.archives.get(archive).is_some_and(|entry| {
             entry.stamp == stamp && entry.images.iter().all(|image| present.contains(image))

@@ -21,7 +21,8 @@ use crate::cri::{Cri, Hold};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The retry interval while containerd does not respond.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
-/// How long new pods wait for the archives that are there at the start, rather than fail to pull their images.
+/// How long new pods wait for the import of the image archives that exist when the agent starts. Without the wait, the pods would fail to
+/// pull those images.
 const INITIAL_IMPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the pause image and the archives imported, and never returns. Releases [`Hold::Images`] when pods can start. `check` fails while

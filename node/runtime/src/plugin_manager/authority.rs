@@ -1,10 +1,10 @@
-//! Replaces the `:authority` of HTTP/2 requests before the server parses them.
+//! Replaces the `:authority` header of HTTP/2 requests before the server parses them.
 //!
-//! gRPC clients that dial a Unix socket by its path send that path as the authority, plain or percent-encoded, and most device plugins
-//! do. Go's server ignores it; the crate `h2` resets the stream, since it is no host name.
+//! A gRPC client that dials a Unix socket by its path, as most device plugins do, sends that path as the authority, plain or
+//! percent-encoded. The Go gRPC server ignores the value, but the crate `h2` resets the stream because the value is not a host name.
 //!
-//! No HPACK state is needed. The replacement is never longer than the original, so the server's dynamic table keeps all that the
-//! client's does, at the same indexes (RFC 7541, 2.3.3 and 4.4).
+//! The replacement needs no HPACK state. It is never longer than the original value, so the server's dynamic table holds every entry that
+//! the client's table holds, at the same indexes (RFC 7541, 2.3.3 and 4.4).
 
 use std::io;
 
@@ -21,7 +21,7 @@ const PRIORITY_BYTES: usize = 5;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 const AUTHORITY: &[u8] = b"\x0a:authority";
-/// The replacement for `:authority`: the shortest host name, encoded as an HPACK string.
+/// The value that replaces the HTTP/2 header `:authority`: the one-letter host name `a`, encoded as an HPACK string.
 const REPLACEMENT: &[u8] = b"\x01a";
 
 /// Relays between a client and the server until either closes the connection.
@@ -186,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn relay_never_grows_a_frame_or_panics(flags: u8, payload in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn rewriting_the_authority_header_never_makes_an_http2_frame_larger_and_never_panics(flags: u8, payload in prop::collection::vec(any::<u8>(), 0..64)) {
             let sent = frame(HEADERS, flags, &payload);
             let received = relayed(&sent);
             prop_assert!(received.len() <= sent.len());

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_protocol_version_encodes_output_and_exit_status_in_its_own_format() {
+    fn each_websocket_channel_protocol_encodes_command_output_and_exit_status_in_its_own_format() {
         let binary = |bytes: &'static [u8]| Message::Binary(bytes::Bytes::from_static(bytes));
         let text = |text: &str| Message::Text(text.into());
         let failure = binary(b"\x03{\"status\":\"Failure\",\"message\":\"exit 1\"}");

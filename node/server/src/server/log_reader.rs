@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tail_offset_is_the_start_of_the_last_lines() {
+    async fn tail_offset_is_the_position_at_which_the_last_n_lines_of_a_log_begin() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         std::fs::write(&path, b"a\nbb\nccc\n").expect("written");

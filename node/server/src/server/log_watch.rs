@@ -24,7 +24,7 @@ impl LogWatch {
         LogWatch(permit.and_then(|permit| Some((DirWatch::new(directory, events).ok()?, permit))))
     }
 
-    /// Returns when a file of the directory may have changed.
+    /// Waits until a file in the log directory may have changed.
     pub(super) async fn changed(&self) -> std::io::Result<()> {
         match &self.0 {
             Some((watch, _)) => drop(watch.changes().await?),

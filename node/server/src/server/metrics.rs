@@ -61,7 +61,8 @@ pub(super) async fn slis(State(context): State<Context>) -> Response {
     respond(Ok(HEALTH_CHECKS.page().finish()))
 }
 
-/// Handles `GET /metrics`. The parameter `component` selects the metrics of the proxy or of the DNS, for scrape jobs of their own.
+/// Handles `GET /metrics`. The query parameter `component` selects only the metrics of the service proxy (`kube-proxy`) or of the cluster
+/// DNS (`coredns`), so that each can be scraped by a separate job.
 pub(super) async fn metrics(State(context): State<Context>, uri: Uri) -> Response {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     match pairs.find_map(|pair| pair.strip_prefix("component=")) {

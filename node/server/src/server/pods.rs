@@ -14,7 +14,7 @@ fn list(items: Value) -> Response {
     axum::Json(list).into_response()
 }
 
-/// Handles `GET /pods`.
+/// Handles `GET /pods`: lists this node's pods, each with the latest status that the agent has computed.
 pub(super) async fn desired(State(context): State<Context>) -> Response {
     list(json!(context.pods.with_local_status()))
 }

@@ -17,7 +17,8 @@ use super::spdy;
 use super::spdy::{Encoder, Frame, StreamId};
 use super::streams::read_frame;
 
-/// The port-forward protocols that have channels, the preferred first. A client that names none speaks the unversioned form of the first.
+/// The WebSocket subprotocols for port forwarding that multiplex channels, the preferred one first. A client that names no subprotocol gets
+/// `channel.k8s.io`, the unversioned form of the first.
 pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
 /// The maximum number of forwarded ports per connection. It is small because the base64 WebSocket protocol identifies a channel by a single
 /// character.

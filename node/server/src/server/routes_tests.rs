@@ -55,7 +55,8 @@ fn opened_by(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// A fake API server in which an account's name is both its token and its only permission, `VERB.SUBRESOURCE`.
+/// A fake API server that answers TokenReviews and SubjectAccessReviews. A token has the form `VERB.SUBRESOURCE`. It authenticates a user
+/// of the same name, who may only use that verb on that subresource of the node.
 async fn cluster(
     request: http::Request<kube::client::Body>,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {

@@ -39,7 +39,7 @@ pub(super) fn is_spdy(request: &Request) -> bool {
     upgrade.is_some_and(|v| v.eq_ignore_ascii_case("SPDY/3.1"))
 }
 
-/// Connects the client to the runtime's streaming URL.
+/// Upgrades the client's connection to SPDY, and relays its bytes unchanged to and from `url`, the container runtime's streaming URL.
 pub(super) async fn raw(url: &str, mut request: Request, permit: OwnedSemaphorePermit) -> Response {
     let offered = request.headers().get_all(PROTOCOL_HEADER).iter();
     let protocols: Vec<String> = offered

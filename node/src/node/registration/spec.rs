@@ -47,8 +47,8 @@ pub(super) fn missing_provider_id<'a>(config: &'a KubeletConfig, node: &Node) ->
     id.filter(|_| provider_id(node).is_none())
 }
 
-/// Returns a warning for each setting that differs from the existing Node and that the node may not apply to it: taints and the provider
-/// id.
+/// Returns a warning for each configured taint or provider ID that the existing Node object does not have. A node may not change these on
+/// an existing Node, so the setting has no effect.
 pub(super) fn unapplied(config: &KubeletConfig, node: &Node) -> Vec<String> {
     let name = node.name_any();
     let has = |wanted: Taint| {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_node_gets_the_configured_spec_and_differences_of_an_existing_node_are_reported() {
+    fn new_node_gets_the_configured_taints_and_provider_id_and_a_differing_node_gets_warnings() {
         let config = KubeletConfig {
             register_with_taints: vec![NodeTaint {
                 key: "edge".into(),

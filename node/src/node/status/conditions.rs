@@ -26,7 +26,8 @@ const PRESSURES: [Row; 3] = [
         ["KubeletHasSufficientPID", "kubelet has sufficient PID available"]),
 ];
 
-/// Builds the node's conditions. `problems` keep the node from being Ready. A condition that is unchanged from `previous` keeps its time.
+/// Builds the node's status conditions. If `problems` is not empty, the node is reported as not Ready. A condition whose status is the same
+/// as in `previous` keeps its `lastTransitionTime`.
 pub(super) fn conditions(
     local: &LocalState,
     mut problems: Vec<String>,

@@ -61,7 +61,8 @@ fn conditions(
         .flatten()
 }
 
-/// Expands the volume to the size that the claim requests. If that is impossible while the pod has the volume, returns when to retry.
+/// Expands the volume on this node to the size that the claim requests. If that is impossible while the pod uses the volume, it returns the
+/// time at which to retry. Otherwise it returns `None`.
 pub(super) async fn expand(
     work: &MountOperation,
     claim: &PersistentVolumeClaim,
@@ -163,7 +164,8 @@ fn finished(claim: &PersistentVolumeClaim, size: &str) -> Value {
     })
 }
 
-/// Returns the status of a claim whose expansion has failed. Some errors are final, and a retry cannot help.
+/// Returns the new status of a claim whose expansion has failed with the gRPC error `status`. If that error is one that a retry cannot fix,
+/// the status also marks the expansion as infeasible.
 fn failed_status(claim: &PersistentVolumeClaim, status: &Status, why: &str) -> Value {
     let condition = PersistentVolumeClaimCondition {
         type_: FAILED.into(),

@@ -30,7 +30,7 @@ pub(super) enum LifecycleError {
 enum GroupPolicy {
     Always,
     Never,
-    /// Change the ownership only if the volume is written by a single node and has a file system type.
+    /// The volume's ownership is changed to the pod's `fsGroup` only if the volume is written by a single node and has a file system type.
     Guess,
 }
 
@@ -53,8 +53,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Builds the policy from `driver`, the CSIDriver object, which need not exist. Drivers inside the agent have none, and their volumes
-    /// are not attached.
+    /// Builds the settings for attaching and mounting a volume from `driver`, its CSIDriver object, which need not exist. Drivers that are
+    /// built into the agent have no CSIDriver object, and their volumes need no attaching.
     pub(super) fn new(driver: Option<&CSIDriver>, source: &Source) -> Policy {
         let spec = driver.map(|driver| driver.spec.clone());
         let known = spec.is_some();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn persistent_volumes_are_rejected_by_a_driver_that_has_only_inline_ones() {
+    fn persistent_volume_is_rejected_if_its_csi_driver_supports_only_ephemeral_inline_volumes() {
         assert!(Policy::new(None, &plugin()).allows("d", false).is_ok());
         assert!(policy(json!({})).allows("d", false).is_ok());
         let inline = policy(json!({"volumeLifecycleModes": ["Ephemeral"]}));

@@ -1,7 +1,7 @@
-//! The records of which pod has which volume of a driver, and which volumes are staged. They are kept in memory, and written to disk before
-//! a driver is first called.
+//! The records of which pod uses which driver-provided volume, and of which volumes are staged. They are kept in memory, and written to
+//! disk before a driver is first called for the volume.
 //!
-//! This module also decides which volumes the node's status must list as in use. It must not know drivers.
+//! This module also decides which volumes the node's status must list as in use. It must not depend on the drivers.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/cache/actual_state_of_world.go`.
 
@@ -24,7 +24,8 @@ pub(super) struct Record {
     pub(super) volume_data: VolumeData,
     /// Whether the driver may have been asked to publish the volume. If so, it must also be asked to unpublish it.
     pub(super) begun: bool,
-    /// When the volume must be published again. After a restart of the agent this is in the past.
+    /// The time at which the volume must be published again to refresh its content. After a restart of the agent, this time is in the past,
+    /// so the refresh is due at once.
     pub(super) refresh_at: Option<Timestamp>,
     /// When to retry expanding the volume.
     pub(super) expand_at: Option<Timestamp>,
@@ -46,8 +47,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// Loads the records that an earlier run of the agent has left. A volume that is no longer mounted, as after a reboot, keeps its record
-    /// but does not count as present.
+    /// Loads the volume records that an earlier run of the agent has left on disk. A volume that is no longer mounted, as after a reboot,
+    /// keeps its record, but is marked as not mounted.
     pub fn load(paths: VolumePaths) -> Records {
         let mounted = mounts::below(Path::new("/")).unwrap_or_default();
         let mounted: BTreeSet<PathBuf> = mounted.into_iter().map(|mount| mount.point).collect();
@@ -113,7 +114,8 @@ impl Records {
         users.map(|((uid, _), _)| uid.clone()).collect()
     }
 
-    /// Returns the SELinux label with which another pod may have the volume, if it differs from `label`.
+    /// Returns the SELinux label with which the volume `unique_name` may already be mounted for a pod other than `pod_uid`, if that label
+    /// differs from `label`.
     pub(super) fn conflicting_label(
         &self,
         unique_name: &str,
@@ -147,7 +149,8 @@ impl Records {
         all.any(|data| data.published && data.unique_name() == unique_name)
     }
 
-    /// Stores a volume's record, and also writes it to disk once a driver may have been called for it.
+    /// Stores the record of a pod's volume in memory. If the driver may already have been asked to publish the volume, the record is also
+    /// written to disk.
     pub(super) fn put(&self, pod_uid: &str, record: Record) -> io::Result<()> {
         if record.begun {
             self.paths.write_published(pod_uid, &record.volume_data)?;
@@ -226,9 +229,11 @@ impl Records {
         Ok(())
     }
 
-    /// Marks a volume as unstaged before the driver is called. A call that fails may still have done its work, so the next pod has the
-    /// volume staged again. Nothing is written, since [`Records::load`] detects that by itself and a full disk must not keep a volume
-    /// mounted.
+    /// Marks a volume as unstaged in memory, before the driver is asked to unstage it. A call that fails may still have unstaged the
+    /// volume, so the volume must be staged again for the next pod.
+    ///
+    /// Nothing is written to disk, because a full disk must not keep a volume mounted. After a restart, [`Records::load`] finds out by
+    /// itself that the volume may be unstaged.
     pub(super) fn begin_unstage(&self, unique_name: &str) {
         if let Some(volume_data) = self.state.lock().staged.get_mut(unique_name) {
             volume_data.staged = false;

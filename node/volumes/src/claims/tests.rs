@@ -23,12 +23,13 @@ struct Fake {
     calls: Mutex<Vec<String>>,
     /// An error to inject. While it is set, every stage call fails with it. The next unstage call also fails with it, and clears it.
     prefix: Mutex<Option<Status>>,
-    /// A semaphore from which each publish call must get a permit.
+    /// A semaphore from which each publish call of the fake driver must get a permit. A test blocks those calls by taking the permits away.
     locks: Semaphore,
     data: std::path::PathBuf,
 }
 
-/// Describes a call by its name, the volume's handle and the mount flags.
+/// Returns a one-line description of a call to the volume driver: the call's `name`, the volume's handle and its mount flags, separated by
+/// spaces.
 fn call(name: &str, volume: &VolumeUse) -> String {
     let mut words = vec![name.to_owned(), volume.handle.clone()];
     if let AccessType::Mount { flags, .. } = &volume.access_type {
@@ -381,7 +382,7 @@ async fn pod_that_ends_during_mounting_leaves_no_volume_behind() {
 }
 
 #[tokio::test]
-async fn volume_that_the_driver_refused_is_not_unpublished() {
+async fn teardown_makes_no_unpublish_call_for_a_volume_that_the_driver_refused_to_stage() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

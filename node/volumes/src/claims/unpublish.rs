@@ -16,8 +16,8 @@ use crate::driver::Driver;
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(122);
 
-/// Treats a driver's `NotFound` error as success, since a volume that the driver no longer knows needs no unpublishing. If it is still
-/// mounted, its mount point stays, and the driver is asked again.
+/// Treats a driver's `NotFound` error as success, since a volume that the driver no longer knows needs no unpublishing. If the volume is in
+/// fact still mounted, its mount point is not removed, and the unpublish call is retried later.
 fn is_done(response: Result<(), Status>) -> Result<(), OperationError> {
     match response {
         Err(status) if status.code() == Code::NotFound => Ok(()),

@@ -39,7 +39,7 @@ pub struct Published {
 pub struct UsageCache(Mutex<HashMap<PathBuf, (Instant, Usage)>>);
 
 impl Claims {
-    /// Returns the volumes that the pod has from drivers, with their usage.
+    /// Returns the volumes that CSI drivers have published to the pod, each with its usage.
     pub async fn published(self: &Arc<Self>, pod_uid: &str) -> Vec<Published> {
         let records = self.records.of_pod(pod_uid).into_iter();
         let notes = records.map(|record| record.volume_data);

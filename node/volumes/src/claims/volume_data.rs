@@ -57,14 +57,14 @@ pub(super) struct VolumeData {
     /// Whether pods get the volume as a block device.
     pub(super) block: bool,
     pub(super) read_only: bool,
-    /// The group that the PersistentVolume names for its files.
+    /// The id of the group that owns the volume's files, from the PersistentVolume's annotation `pv.beta.kubernetes.io/gid`.
     pub(super) group: Option<i64>,
     /// Whether the driver has staged the volume.
     pub(super) staged: bool,
     /// Whether the volume is published to the pod.
     pub(super) published: bool,
-    /// Whether the volume is published at the path of the kubelet's in-tree plugin. Up to 0.3.0, `local` and `nfs` volumes had a CSI
-    /// volume's path, which they keep until their pod ends.
+    /// Whether the volume is published at the path that the kubelet's in-tree plugin uses, instead of the path of a CSI volume. Xebec 0.3.0
+    /// and earlier published `local` and `nfs` volumes at the CSI path, and such a volume stays there until its pod ends.
     pub(super) in_tree: bool,
 }
 
@@ -80,7 +80,8 @@ impl VolumeData {
         !self.block && !self.in_tree
     }
 
-    /// Returns the volume data that the kubelet writes beside the mount point in a pod.
+    /// Returns the JSON that describes a published CSI volume, in the form in which the kubelet writes it beside the volume's mount point
+    /// in a pod's directory.
     fn as_published(&self) -> Value {
         self.with_selinux_label(json!({
             "specVolID": self.spec_name,
@@ -287,7 +288,8 @@ impl VolumePaths {
         Ok(())
     }
 
-    /// Reads the volume data of all pods from disk, each with its pod's uid. If a volume has two records, the later entry is the newer.
+    /// Reads from disk the stored data about each volume of each pod, and returns it together with the pod's UID. If a volume has two
+    /// records on disk, both are returned, and the newer one comes later in the list.
     pub(super) fn published(&self) -> Vec<(String, VolumeData)> {
         let mut found = Vec::new();
         for pod in entries(&self.pods) {

@@ -117,7 +117,8 @@ impl VolumeToMount {
         not_found(&self.volume, why)
     }
 
-    /// Returns the volume as it is passed to the driver. The caller adds the secrets and the controller's publish context.
+    /// Returns the description of the volume that is passed to the volume driver. `group` is the group id with which the driver is to mount
+    /// it. The caller adds the secrets and the publish context from the driver's controller.
     pub(super) fn volume_use(&self, group: Option<i64>) -> VolumeUse {
         let mount = || AccessType::Mount {
             fs_type: self.source.fs_type.clone(),
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_must_be_bound_and_belong_to_the_pod() {
+    fn pod_can_use_only_a_bound_claim_and_must_own_the_claim_of_its_ephemeral_volume() {
         let pod: Pod = object(json!({"metadata": {"namespace": "ns", "name": "p", "uid": "u"}}));
         let check = |volume: Value, claim: Value, expect: &str| {
             let (volume, claim) = (object(volume), object(claim));

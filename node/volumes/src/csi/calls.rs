@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_condition_is_used_only_with_the_driver_capability() {
+    fn message_of_a_csi_volume_condition_is_reported_only_if_the_condition_is_abnormal() {
         let check = |condition: Option<(bool, &str)>, expect: Option<&str>| {
             let condition = condition.map(|(abnormal, message)| pb::VolumeCondition {
                 abnormal,

@@ -105,7 +105,8 @@ impl CsiNode {
         Ok(())
     }
 
-    /// Waits until the Node is known: the agent runs pods before a master answers.
+    /// Waits until this node's Node object has been read from the API. The wait is needed because the agent starts pods before any master
+    /// has responded.
     pub(super) async fn node_is_known(&self) {
         let mut node = self.node.clone();
         let _ = node.wait_for(|node| node.metadata.uid.is_some()).await;
@@ -189,8 +190,8 @@ impl CsiNode {
         Ok(())
     }
 
-    /// Sets the driver's topology labels and its id for the node, or removes the id if the driver is gone. As with the kubelet the labels
-    /// stay, since volumes may be on this node.
+    /// Updates the Node object with the CSI driver's topology labels and the driver's ID for this node. If `info` is `None`, the driver is
+    /// gone and its ID is removed. As in the kubelet, the labels are then kept, because volumes may still be on this node.
     async fn label(&self, driver: &str, info: Option<&NodeInfo>) -> Result<(), NodeInfoError> {
         let _guard = self.lock.lock().await;
         let nodes: Api<Node> = Api::all(self.client.clone());
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn topology_labels_must_not_collide() {
+    fn csi_topology_label_is_rejected_if_the_node_has_that_label_with_another_value() {
         let labels = |value: &str| Context::from([("zone".to_string(), value.to_string())]);
         assert!(check_labels(&labels("a"), &labels("a")).is_ok());
         assert!(check_labels(&Context::new(), &labels("a")).is_ok());

@@ -1,4 +1,4 @@
-//! Mounts a view of an image so that nobody can write to it.
+//! Mounts a read-only containerd snapshot of an image, so that nobody can write to the image's files.
 
 use std::path::{Path, PathBuf};
 
@@ -46,9 +46,9 @@ fn bind(source: &Path, target: &Path) -> nix::Result<()> {
     nix::mount::mount(NONE, target, NONE, again, NONE)
 }
 
-/// Mounts the layers as a read-only overlay at `target`. The kernel accepts only one page of options, so the layers are named relative to
-/// their common directory, which leaves space for hundreds. A separate thread changes into that directory, so that the rest of the process
-/// is not affected.
+/// Mounts the layers as a read-only overlay at `target`. The kernel accepts only one memory page of mount options, so the layers are named
+/// relative to their common directory, which leaves space for hundreds of layers. The mount runs on a separate thread with that working
+/// directory, so that the rest of the process is not affected.
 fn overlay(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
     let shared = shared_directory(layers);
     let names: Vec<String> = layers.iter().map(|l| relative(l, &shared)).collect();

@@ -10,9 +10,10 @@ use node_io::{processes, same_file};
 
 use super::{DIRECTORY, PARTS, PODS};
 
-/// The extension of the directory that was moved aside.
+/// The file name extension that is given to an existing `/var/lib/kubelet` when it is renamed to make room for the link to the agent's
+/// directory.
 const SAVED: &str = "before-xebec";
-/// A file that each kubelet keeps in its directory.
+/// The name of a file that every kubelet keeps in its root directory. Its presence shows that a kubelet has used the directory.
 const KUBELET_MARKER: &str = "cpu_manager_state";
 /// The names of the processes and systemd units that run a kubelet.
 const KUBELETS: [&str; 6] = [
@@ -62,7 +63,8 @@ pub(super) fn find_kubelet(path: &Path) -> Option<&'static str> {
     running.or_else(|| KUBELETS.into_iter().find(is_enabled))
 }
 
-/// Makes `path` a link to `root`.
+/// Makes `path` (normally `/var/lib/kubelet`) a symbolic link to the agent's directory `root`. `find_kubelet` returns the name of a kubelet
+/// service that is running or enabled, if there is one. The path is not taken away from such a kubelet, or from another agent.
 pub(super) fn ensure(
     path: &Path,
     root: &Path,
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_path_is_linked_to_only_one_agent() {
+    fn kubelet_directory_link_of_one_agent_is_not_taken_over_by_a_second_agent() {
         let directory = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| agent(directory.path(), name));
         let path = directory.path().join("lib/kubelet");
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_directory_that_cannot_be_replaced_gets_a_link_for_each_subdirectory() {
+    fn kubelet_directory_that_cannot_become_a_symlink_gets_a_symlink_for_each_subdirectory() {
         let directory = tempfile::tempdir().unwrap();
         let (root, path) = (
             agent(directory.path(), "a"),

@@ -19,7 +19,8 @@ use crate::exec::blocking;
 /// The interval at which the age of retained deleted volumes, and the free space on their disk, are checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
-/// A request to keep a deleted volume: for which claim, and for how long.
+/// A request to keep the data of a deleted volume for some time. It names the claim that the volume belonged to, and how long the data is
+/// kept.
 #[derive(Debug, Clone)]
 pub struct KeepRequest {
     /// `NAMESPACE/NAME` of the claim.
@@ -38,7 +39,8 @@ impl LocalVolumes {
             .get_or_init(|| (recorder, node.name.clone()));
     }
 
-    /// Deletes the volume unless it is still in use, and keeps its data if possible. Returns the time until which the data is kept.
+    /// Deletes the volume `handle`, but retains its data for a later restore if possible. Returns the time until which the data is
+    /// retained, or `None` if it is not retained. Fails if the volume is still in use.
     pub async fn keep(&self, handle: &str, request: KeepRequest) -> Result<Option<Timestamp>> {
         let own = handle.to_string();
         self.work(handle, move |node| node.keep(&own, &request))
@@ -100,7 +102,8 @@ impl LocalVolumes {
         .await
     }
 
-    /// Deletes kept volumes to free `needed` bytes or inodes on the file system of `path`. Returns whether it deleted any.
+    /// Frees `needed` bytes or inodes on the file system of `path`, by removing the data that is still kept of deleted volumes. Returns
+    /// whether it removed any.
     pub async fn reclaim(&self, path: &Path, resource: Resource, needed: u64) -> bool {
         let size: fn(&KeptVolume) -> u64 = match resource {
             Resource::Disk => |volume| volume.bytes,

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clean_file_system_has_free_ranges() {
+    fn free_ranges_are_parsed_from_dumpe2fs_only_if_the_file_system_was_unmounted_cleanly() {
         let dump = "Filesystem features:  extent\nFilesystem state:  clean\nFree blocks:  3\nBlock size:  10\n\
                     Group 0:\n  Free blocks: 2-3, 7\nGroup 1:\n  Free blocks: \n";
         assert_eq!(free_ranges_in(dump), Some(vec![20..40, 70..80]));
@@ -288,7 +288,8 @@ mod tests {
         }
     }
 
-    /// Each file system type is created with its own tool, and its size must equal that of its file.
+    /// Checks, for each file system type, that a newly created file system fills its image file, and needs expansion only after that file
+    /// has grown. Each type is created with its own tool.
     #[test]
     fn file_system_needs_expansion_only_after_its_image_file_has_grown() {
         let directory = tempfile::tempdir().expect("a directory");

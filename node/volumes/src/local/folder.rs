@@ -50,7 +50,8 @@ pub(super) struct Description {
     pub(super) deletion: Option<Deletion>,
 }
 
-/// The deletion of a kept volume: which claim can restore it, and until when.
+/// The record of a deleted volume whose data is still retained: the UID of the claim that can restore it, the time of the deletion, and the
+/// time until which the data is retained.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Deletion {
@@ -203,13 +204,14 @@ impl Folders {
         rest().map_err(failed)
     }
 
-    /// Replaces the description of a volume.
+    /// Overwrites the metadata that is stored beside the data of the local volume `handle` with `description`.
     pub(super) fn describe(&self, handle: &str, description: &Description) -> Result<()> {
         let location = self.path(handle)?;
         write(&location, description).map_err(failed(&location))
     }
 
-    /// Moves a volume within its file system. After a crash it is in one of the two places.
+    /// Moves the folder of the volume `handle` to `other`, which must be on the same file system. The move is atomic: after a crash the
+    /// volume is either at its old place or in `other`.
     pub(super) fn move_to(&self, handle: &str, other: &Folders) -> Result<()> {
         let (from, to) = (
             self.path(handle)?,

@@ -62,7 +62,7 @@ impl Kept {
         }
     }
 
-    /// Returns all kept volumes, in the order of their deletion.
+    /// Returns all deleted local volumes whose data is still retained, in the order of their deletion.
     pub(super) fn all(&self) -> Vec<KeptVolume> {
         let mut all = Vec::new();
         for (root, folders) in self.roots.iter().enumerate() {
@@ -80,8 +80,8 @@ impl Kept {
         all
     }
 
-    /// Moves the volume `handle` from the folders `from` to the folders of retained deleted volumes. The volume's description must already
-    /// record that it was deleted.
+    /// Moves the deleted volume `handle` from the volume directory `from` into the subfolder in which deleted volumes are kept. The
+    /// metadata beside the volume's data must already record the deletion.
     pub(super) fn add(&self, from: &Folders, handle: &str) -> Result<()> {
         self.remove("another volume of its name was deleted", |mut all| {
             all.retain(|volume| volume.handle == handle);

@@ -60,7 +60,7 @@ fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
     Ok((now.as_deref() == Some(file)).then_some(attached))
 }
 
-/// Attaches the file, if it is not attached already.
+/// Attaches `file` to a loop device, unless it is already attached to one, and returns that device.
 pub(super) fn attach(file: &Path) -> Result<LoopDevice> {
     let device = match of(file) {
         Some(device) => device,
@@ -81,8 +81,8 @@ fn attach_new_device(file: &Path) -> Result<PathBuf> {
     Ok(device)
 }
 
-/// Keeps the blocks that a file system frees allocated to its backing file. Otherwise `fstrim` would release them to the host, where others
-/// could take them.
+/// Disables discard on the loop device `device`, so that blocks which its file system frees stay allocated to the backing file. Otherwise
+/// `fstrim` would release them to the host's file system, where other files could take them.
 fn keep_blocks(device: &Path) {
     let name = device.file_name().unwrap_or_default();
     let limit = Path::new(BLOCK_DEVICES).join(name);

@@ -17,20 +17,22 @@ use super::{LocalVolumes, Node};
 
 /// The Node annotation with the bytes that are available for new volumes.
 const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
-/// The Node annotation that lists the volumes that no pod has ever used, separated by commas. They may be orphaned, if a leader went down
-/// before it could record what it had requested.
+/// The Node annotation that lists the local volumes that no pod has ever used, separated by commas. Such a volume may be orphaned: the
+/// leading master may have requested it, and then gone down before it could record that request.
 const UNUSED: &str = "local.xebec.io/unused-volumes";
-/// The Node annotation that lists the volumes that pods have used, as `HANDLE=NAMESPACE/CLAIM` separated by commas. The leader warns of
-/// those without a PersistentVolume.
+/// The Node annotation that lists the node's local volumes that pods have used, as `HANDLE=NAMESPACE/CLAIM` entries separated by commas.
+/// The leading master warns about each listed volume that has no PersistentVolume.
 const USED: &str = "local.xebec.io/used-volumes";
 /// The Node annotation that lists the deleted volumes whose data is kept, as `NAMESPACE/CLAIM/UID=UNTIL` separated by commas. An undo finds
 /// the volumes through it.
 const KEPT: &str = "local.xebec.io/kept-volumes";
-/// The maximum number of used volumes that the annotation lists, since a Node's annotations hold 256 KiB in total.
+/// The maximum number of volumes that are listed in the Node annotation `local.xebec.io/used-volumes`. The limit is needed because a Node's
+/// annotations hold only 256 KiB in total.
 const MAX_USED: usize = 400;
 /// How often the disk's free space is checked, since images, logs and pods fill it as well.
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
-/// The window within which changes are reported together, since volumes are created in groups and used at once.
+/// How long changes of the node's capacity for local volumes are collected before they are reported together. Volumes are often created in
+/// groups and used right away.
 const BATCH_WINDOW: Duration = Duration::from_secs(1);
 /// A change of the capacity is reported only if it is at least the capacity divided by this number, and at least `MIN_CHANGE_BYTES`.
 const MIN_CHANGE_DIVISOR: u64 = 16;
@@ -53,8 +55,8 @@ struct CapacityReport {
     kept: String,
 }
 
-/// Keeps the Node's volume annotations up to date until `stop`, and sends to `reserved` the bytes that volumes take from pods' ephemeral
-/// storage.
+/// Keeps the Node's annotations about local volumes up to date until `stop` is cancelled. It also sends to the channel `reserved` the
+/// number of bytes that local volumes take away from the pods' ephemeral storage.
 pub async fn publish_capacity(
     deps: std::sync::Arc<Dependencies>,
     reserved: watch::Sender<u64>,
@@ -140,7 +142,8 @@ impl CapacityReport {
         })
     }
 
-    /// Returns whether this report differs enough from the `reported` one to be written.
+    /// Returns whether this capacity report differs so much from the last published one, `reported`, that it must be written to the Node's
+    /// annotations.
     fn is_significant(&self, reported: Option<&CapacityReport>) -> bool {
         reported.is_none_or(|reported| {
             let change = self.capacity.abs_diff(reported.capacity);

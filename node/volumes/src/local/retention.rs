@@ -12,7 +12,8 @@ const MAX_KEPT: usize = 200;
 /// The extra time for which a deleted volume's data is kept if its retention time ended while the agent was down, or because the clock
 /// jumped. In those cases its claim may already have been restored, or the clock may be wrong.
 const GRACE: Duration = Duration::from_secs(1800);
-/// The amount that the wall clock may gain between two checks before it counts as having jumped.
+/// The amount by which the wall clock may advance more than the monotonic clock between two readings. Beyond that, the wall clock counts as
+/// having jumped.
 const MAX_DRIFT: Duration = Duration::from_secs(60);
 
 /// Returns the retained volume that must be removed to make room for another one, or an empty list if the limit has not been reached. It is
@@ -48,8 +49,9 @@ pub(super) fn spared_by(claim: &str, all: Vec<KeptVolume>) -> (Vec<KeptVolume>, 
         .partition(|volume| is_successor && namespace(volume) == namespace_of(claim))
 }
 
-/// Chooses the retained volumes to remove in order to free `needed`, as measured by `size`. It prefers the oldest volumes, but keeps an old
-/// one if removing a newer and larger one, which is needed anyway, frees enough.
+/// Chooses which of the retained volumes in `all` to remove in order to free the amount `needed`, as measured by `size`, and returns them.
+/// The oldest volumes are chosen first. An old volume is kept, however, if a newer and larger one must be removed anyway and frees enough
+/// without it.
 pub(super) fn to_free(
     mut all: Vec<KeptVolume>,
     needed: u64,
@@ -74,7 +76,7 @@ pub(super) fn matches(pattern: &str, volume: &KeptVolume) -> bool {
         || pattern.strip_suffix("/*") == Some(namespace(volume))
 }
 
-/// Decides which expiry times have passed, allowing for restarts and jumps of the clock.
+/// Decides whether the retention time of a deleted volume has ended, allowing for restarts of the agent and jumps of the clock.
 #[derive(Clone, Copy)]
 pub(super) struct Expiry {
     /// The wall clock and the monotonic clock at the agent's start, or after the last jump of the clock.
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_kept_volumes_are_removed_for_space_and_no_more_than_needed() {
+    fn freeing_space_removes_the_oldest_retained_volumes_and_no_more_of_them_than_needed() {
         let check = |needed: u64, expect: &[u64]| {
             let all = [0, 2, 3, 50, 4].map(|bytes| volume("", bytes)).into();
             let freed = to_free(all, needed, |volume| volume.bytes);
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_volumes_of_a_namespace_are_not_deleted_to_make_room_for_its_recreated_claim() {
+    fn recreating_a_claim_never_evicts_the_retained_deleted_volumes_of_its_namespace() {
         let all = ["shop/db", "shop/logs", "ci/db"].map(|claim| volume(claim, 1));
         for (claim, spared) in [("shop/db", 2), ("ci/db", 1), ("shop/new", 0), ("", 0)] {
             assert_eq!(spared_by(claim, all.to_vec()).0.len(), spared, "{claim}");
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_kept_volume_of_the_busiest_namespace_is_deleted_when_there_are_too_many() {
+    fn too_many_retained_volumes_delete_the_oldest_one_of_the_namespace_that_has_the_most() {
         let mut all = vec![volume("shop/db", 1), volume("ci/first", 1)];
         all.resize(MAX_KEPT - 1, volume("ci/later", 1));
         assert_eq!(over_limit(all.clone()), []);

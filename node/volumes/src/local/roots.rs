@@ -18,7 +18,7 @@ use crate::driver::Result;
 const RECORD: &str = "storage-paths";
 const MARKER: &str = ".xebec-volumes";
 
-/// Returns the recorded volume directories outside the data directory.
+/// Returns the local volume directories outside the data directory, as listed in the agent's record file in `agent_dir`.
 fn recorded(agent_dir: &Path) -> io::Result<Vec<PathBuf>> {
     match std::fs::read_to_string(agent_dir.join(RECORD)) {
         Ok(text) => {
@@ -51,7 +51,8 @@ pub fn remove_kept_volumes(agent_dir: &Path) -> io::Result<()> {
     roots.iter().try_for_each(remove)
 }
 
-/// Returns the directory for new volumes, followed by the earlier directories. Each appears once, even if several links lead to it.
+/// Returns the node's directories for local volumes. The first is the one in which new volumes are created, and the others were used
+/// earlier and still hold volumes. Each appears once, even if several symbolic links lead to it.
 pub(super) fn open(agent_dir: &Path, configured: Option<&Path>) -> Result<Vec<PathBuf>> {
     let record = agent_dir.join(RECORD);
     let before = recorded(agent_dir).map_err(failed(&record))?;
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_volume_directory_is_remembered_while_it_has_volumes() {
+    fn previous_local_storage_directory_stays_in_use_as_long_as_it_holds_volumes() {
         let scratch = tempfile::tempdir().unwrap();
         let base = scratch.path().canonicalize().unwrap();
         let roots = |configured: Option<&str>| {

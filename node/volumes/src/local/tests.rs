@@ -113,7 +113,7 @@ impl Fixture {
         }
     }
 
-    /// Asserts that nothing is mounted, attached or kept any more.
+    /// Asserts that no mount, loop device or volume folder is left in the fixture's directory.
     fn is_clean(&self) {
         let root = self.root();
         assert_eq!(mounts::below(&root).expect("mountinfo"), []);

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_names_the_request_and_the_signers_reason() {
+    fn error_for_a_denied_or_failed_certificate_request_has_its_name_and_the_signers_reason() {
         let error = |condition| answer(condition).unwrap().err().unwrap().to_string();
         assert_eq!(
             error("Denied"),

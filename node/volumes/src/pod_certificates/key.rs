@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stub_request_of_each_key_type_holds_the_public_key() {
+    fn certificate_request_generated_for_each_key_type_contains_the_public_key() {
         for key_type in [
             "RSA3072",
             "RSA4096",

@@ -1,4 +1,4 @@
-//! The task that gets the certificate of one source, renews it in time, and warns if it cannot.
+//! The task that obtains the certificate for one `podCertificate` source of a projected volume, renews it in time, and warns if it cannot.
 
 use std::sync::Arc;
 use std::time::Duration;

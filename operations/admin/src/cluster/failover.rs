@@ -42,7 +42,8 @@ pub struct Connection {
     pub detour: Option<String>,
     config: Config,
     masters: Addresses,
-    /// The file in which the masters' addresses are cached for the next command, unless a master on this machine records them.
+    /// The file in which the masters' addresses are cached for later commands. It is `None` if no cache is needed, as when a master on this
+    /// machine already records those addresses in its data directory.
     cache: Option<PathBuf>,
 }
 
@@ -155,7 +156,8 @@ async fn living_masters(client: &Client) -> Option<Addresses> {
         .collect()
 }
 
-/// Returns the path of the address cache for this server and this CA, which is a file in kubectl's cache.
+/// Returns the path of the file that caches the masters' addresses for the server URL and the CA in `config`. The file is in kubectl's
+/// cache directory.
 fn cache_of(config: &Config) -> Option<PathBuf> {
     let named = std::env::var_os("KUBECACHEDIR").filter(|folder| !folder.is_empty());
     let folder = named

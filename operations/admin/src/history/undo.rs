@@ -26,7 +26,7 @@ pub struct Options {
     pub yes: bool,
     /// Whether to only show the plan, without applying it.
     pub dry_run: bool,
-    /// Whether to overwrite objects and fields that were written after the change.
+    /// Whether the undo also overwrites objects and fields that were written after the change that is being undone.
     pub overwrite: bool,
     /// Whether to skip the objects that conflict or are rejected, and undo the rest.
     pub partial: bool,
@@ -34,7 +34,7 @@ pub struct Options {
     pub timeout: Duration,
 }
 
-/// Builds the first query, which requests the plan of the undo.
+/// Builds the first request of `xebec undo`. It is a dry run, which returns the plan of the undo without changing anything.
 fn first_query(args: &Options) -> Result<Query> {
     let mut query = Query {
         overwrite: args.overwrite,
@@ -198,8 +198,8 @@ impl Session<'_> {
         self.args.namespace.as_deref().or(default)
     }
 
-    /// Sends the undo request, and returns the plan in the response. It retries as long as the request fails, or the plan reports a
-    /// problem, in a way that a retry could fix.
+    /// Sends the undo request, and returns the plan in the response. It retries if the request fails with a temporary error, or if the plan
+    /// reports a problem that a retry could fix.
     async fn ask(&mut self) -> Result<Plan> {
         let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
         loop {

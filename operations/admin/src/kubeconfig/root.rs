@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubeconfig_with_another_cluster_is_neither_replaced_nor_removed() {
+    fn roots_kubeconfig_is_neither_replaced_nor_removed_once_it_also_lists_another_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let [admin, file] =
             ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));

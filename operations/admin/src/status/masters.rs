@@ -193,7 +193,7 @@ impl Master {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn readyz_failures_and_warnings_are_formatted_like_the_local_report() {
+    fn readyz_failures_and_warnings_are_extracted_as_lines_of_check_cause_and_fix() {
         let body = "[+]ping ok\n[-]etcd failed: no quorum: 1 of 3. Fix: start them\n\
                     [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
         assert_eq!(

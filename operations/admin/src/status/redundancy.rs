@@ -4,8 +4,8 @@ use masters::redundancy::{PEER, Redundancy};
 
 use super::masters::Master;
 
-/// Returns the redundancy as the leader sees it, or else as the master that reaches the most members does. Returns `None` if only masters
-/// before 0.4 respond.
+/// Returns the report on whether the cluster can lose a master. It uses the leader's report, or else that of the master that sees the most
+/// healthy voters. Returns `None` if the only masters that respond are older than Xebec 0.4, which have no such report.
 pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
     let views = masters.iter().filter_map(|master| {
         let (own, _) = master.report.as_ref().ok()?;

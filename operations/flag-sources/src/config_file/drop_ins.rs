@@ -17,7 +17,8 @@ pub enum Configuration<'a> {
     WithDropIns(&'a Path),
 }
 
-/// A key of the merged configuration: the files that set it, and the flags that it translates to.
+/// The data for one key of the merged configuration: the names of the files that set the key, as one string, and the flags that the key
+/// translates to.
 type Key = (String, Vec<String>);
 
 impl Configuration<'_> {
@@ -27,8 +28,8 @@ impl Configuration<'_> {
         self.flags_by_key(command)?.into_iter().collect()
     }
 
-    /// Returns one result for each key of the merged configuration: the files that set the key and the flags that it translates to, or an
-    /// error if its value has the wrong form.
+    /// Translates the merged configuration files into flags, with one result for each configuration key. A result has the names of the
+    /// files that set the key and the flags that the key translates to. It is an error if the key's value has the wrong form.
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
         let flags = self
             .entries(command)?

@@ -29,18 +29,19 @@ pub struct Row {
     pub name: &'static str,
     pub takes: Argument,
     pub then: Handling,
-    /// The flag's values that ask for nothing that the store does not already do: its defaults, and values that describe the store's fixed
-    /// behavior.
+    /// The values of this etcd flag that would not change how the store behaves. They are the flag's defaults, and values that request what
+    /// the store always does anyway.
     pub usual: &'static [&'static str],
-    /// An optional predicate that recognizes more values, besides those in `usual`, with which the flag asks only for what the store does
-    /// anyway.
+    /// An optional predicate that recognizes more harmless values of this etcd flag, besides those in `usual`. A value is harmless if it
+    /// asks only for what the store does anyway.
     also_usual: Option<fn(&str) -> bool>,
     /// The reason why the flag is not used, and what to do instead.
     pub why: &'static str,
 }
 
 impl Row {
-    /// Returns how the flag is handled with this value, or `None` if the value requests no change.
+    /// Returns how this etcd flag is handled when it is set to `value`. Returns `None` if the value asks only for what the store does
+    /// anyway, as the flag's default does.
     pub fn evaluate(&self, value: &str) -> Option<Handling> {
         let listed = self.usual.contains(&value);
         let usual = listed || self.also_usual.is_some_and(|holds| holds(value));
@@ -293,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_values_that_request_no_change_are_never_rejected() {
+    fn etcd_flag_values_that_match_what_xebec_does_anyway_are_never_rejected() {
         let check = |name: &str, value: &str, expect: Option<Handling>| {
             let row = find(name).expect("a row");
             assert_eq!(row.evaluate(value), expect, "--{name}={value}");
@@ -327,7 +328,8 @@ mod tests {
         assert_eq!(names.len(), ROWS.len());
     }
 
-    /// Renders the rows as the documentation shows them. Flags that differ only in their names share a line.
+    /// Renders the etcd flags that the store does not use as the Markdown table that the documentation shows. Flags that differ only in
+    /// their names share a line.
     fn table() -> String {
         let mut lines: Vec<(String, String)> = Vec::new();
         for row in ROWS {

@@ -50,7 +50,8 @@ struct Setting {
     source: Source,
 }
 
-/// All given settings, together with the arguments that are left for clap.
+/// The parsed command line of `xebec store`: the settings from flags, environment variables and etcd's configuration file, together with
+/// the remaining arguments, which are passed on to clap.
 #[derive(Debug, Default)]
 pub struct Line {
     settings: Vec<Setting>,

@@ -14,11 +14,12 @@ pub enum Effect {
     /// The k3s setting's value is passed to the Xebec flag that the first field names. If the value is an IP address without a port, the
     /// port in the second field is added.
     Address(&'static str, u16),
-    /// The setting is equivalent to this `flag=value`.
+    /// The k3s setting is translated to the Xebec flag that this variant holds, written as `flag=value`.
     Sets(&'static str),
     /// The setting's value is itself a flag for a Kubernetes component. That flag is looked up in these rows or in [`ANY_COMPONENT`].
     Component(&'static [Row]),
-    /// The setting's value is a file that holds the value of the same flag without `-file`.
+    /// The setting names a file. The file's content is used as the value of the flag that has the same name without `-file`, as with
+    /// `--token-file` and `--token`.
     TokenFile,
     /// The setting's value is a list of feature gates. Only the gates that Xebec can turn on or off take effect.
     FeatureGates,
@@ -278,7 +279,8 @@ pub const COMMANDS: [(&str, &str); 3] = [
     ("check-config", "xebec check"),
 ];
 
-/// Looks up in `rows` the effect of a k3s flag with this value.
+/// Returns how the k3s flag `name` with this `value` is translated for Xebec, according to the first of `rows` that matches it. Returns
+/// `None` if no row matches.
 pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
     let matches = |word: &str| match (word.split_once('='), word.strip_suffix('*')) {
         (Some(pair), _) => pair == (name, value),

@@ -1,7 +1,8 @@
-//! `xebec migrate addons`: hands the work of each old add-on over to Xebec, and only then deletes its workload.
+//! `xebec migrate addons`: lets Xebec take over the function of each add-on of the old cluster, and only then deletes the add-on's
+//! workload.
 //!
-//! `survey` reads the cluster and lists the `actions`. The workload by which an add-on is recognized is deleted last, so a second run
-//! completes an interrupted one.
+//! The module `survey` reads the cluster and lists the required steps, which are defined in `actions`. An add-on is detected by its
+//! workload, and that workload is deleted last, so running the command again completes an interrupted run.
 
 mod actions;
 mod survey;
@@ -27,7 +28,7 @@ pub enum Addon {
     KubeProxy,
 }
 
-/// The old add-ons with their names, in the order in which they are retired.
+/// The add-ons of the cluster that is being migrated, each with its name, in the order in which the migration retires them.
 const ADDONS: [(Addon, &str); 5] = [
     (Addon::MetricsServer, "metrics-server"),
     (Addon::Servicelb, "servicelb"),
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn second_run_adds_to_the_saved_addon_objects_and_overwrites_none() {
+    fn saving_retired_addon_objects_again_adds_new_ones_and_keeps_the_earlier_copies() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("retired.json");
         let object =

@@ -65,7 +65,8 @@ fn add_config(plan: &mut Plan, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Converts containerd's registry configuration to `registries.yaml`, which has the same two tables but names one key differently.
+/// Converts containerd's registry configuration to the content of `registries.yaml`. Both formats have the tables `mirrors` and `configs`,
+/// and only the key `identitytoken` is renamed, to `identity_token`. Returns `None` if both tables are empty.
 fn registries(registry: &Value) -> Option<Value> {
     let [mirrors, mut configs] =
         ["mirrors", "configs"].map(|table| registry.map(&[table]).cloned().unwrap_or_default());

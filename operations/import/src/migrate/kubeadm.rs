@@ -97,7 +97,8 @@ fn is_among(words: &str, name: &str, value: &str) -> bool {
     )
 }
 
-/// Adds the flags of a control plane component's static pod to the plan. Each flag is treated as it would be after k3s' `--COMPONENT-arg`.
+/// Adds the flags of a control plane component to the migration plan. `file` is the component's static pod manifest. Each flag is treated
+/// as if it had been passed to k3s as the value of `--COMPONENT-arg`.
 fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
     let pod = yaml(file)?;
     let component = file.file_stem().unwrap_or_default().to_string_lossy();
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_flags_that_kubeadm_sets_itself_are_left_out() {
+    fn migration_omits_only_flags_whose_names_and_values_kubeadm_sets_by_itself() {
         for (name, value, is_left_out) in [
             ("kubeconfig", "/etc/kubernetes/scheduler.conf", true),
             ("etcd-servers", "https://127.0.0.1:2379", true),

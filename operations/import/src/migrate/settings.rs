@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_of_k3s_becomes_a_flag_or_a_note_or_is_unsupported() {
+    fn k3s_setting_is_translated_to_a_flag_or_explained_in_a_note_or_reported_as_unsupported() {
         for (name, value, flags, notes, unsupported) in [
             ("https-listen-port", "7443", "--https-port=7443", 0, 0),
             ("disable-kube-proxy", "true", "--disable-kube-proxy", 0, 0),

@@ -8,8 +8,8 @@ use super::Options;
 
 const NAME_FIX: &str = "give another --node-name, or free the name";
 
-/// Returns the description with which this machine would ask to join the cluster, or `None` if there is nothing that the cluster needs to
-/// check.
+/// Returns the details, such as the name and role, that this machine would send to join the cluster, for a dry run of the join. Returns
+/// `None` if there is nothing that the cluster needs to check.
 pub fn applicant(options: &Options) -> Option<Applicant> {
     let role = &options.role;
     let name = role.node_name.clone();

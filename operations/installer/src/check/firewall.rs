@@ -114,8 +114,9 @@ fn check_iptables(family: &str, saved: &str, needs: Needs<'_>) -> Option<Preflig
     check_chain(&chain, &[&rule], needs)
 }
 
-/// Checks that a chain that drops by default has rules that name Xebec's bridge and ports. Rules by address or range are not understood, so
-/// only a chain without any rule is an error.
+/// Checks a firewall chain that drops packets by default, and returns a failure if no rule names Xebec's bridge or one of its ports. Rules
+/// that match by address or range are not understood and may allow the traffic. So the failure is fatal only if the chain has no rules at
+/// all.
 fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<PreflightFailure> {
     let [family, table, name, hook] =
         ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());

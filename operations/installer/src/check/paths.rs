@@ -56,7 +56,8 @@ fn unwritable(setting: &str, path: &Path, error: &io::Error, is_root: bool) -> P
     }
 }
 
-/// Checks the data directory for a link to a disk that is not mounted, and for data of k3s or of a much later version.
+/// Returns a preflight failure if the data directory links to a disk that is not mounted, holds data of k3s, or holds data of a Xebec
+/// version that is too new for this one.
 fn contents(Options { role, .. }: &Options, is_root: bool) -> Option<PreflightFailure> {
     let linked = DataDisk::new(role.service, None, &role.data_dir).check();
     let (what, fix) = match linked {
@@ -91,7 +92,7 @@ fn is_of_the_kernel(path: &Path) -> bool {
         .is_ok_and(|found| [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&found.filesystem_type()))
 }
 
-/// Tests that a file can be created or replaced by a rename.
+/// Checks that the file at `path` could be created or replaced by renaming another file to it.
 fn replaced(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Err(ErrorKind::IsADirectory.into());

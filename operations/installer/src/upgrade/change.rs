@@ -81,7 +81,8 @@ impl Change<'_> {
         self.restart(&["revert"], &self.from, cluster, args).await
     }
 
-    /// Runs `step` on the machine, and then requires that a single start of the service becomes healthy and stays so.
+    /// Runs the command `step`, which restarts the service, on the machine. Then checks that the service runs `build`, becomes healthy, and
+    /// stays healthy without exiting and starting again.
     async fn restart(
         &self,
         step: &[&str],

@@ -116,8 +116,8 @@ impl Cluster {
         Ok(select_ok(asked).await?.0)
     }
 
-    /// Fails unless the masters that `which` selects serve current data and vote. If it selects the witness, the witness must have caught
-    /// up.
+    /// Checks that the masters whose names `which` accepts are voting members of the store and serve up-to-date data. If `which` accepts
+    /// the witness's name, the witness must have caught up too.
     pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         let voters = || self.machines.iter().filter(|machine| machine.votes());
         if let Some(witness) =
@@ -199,7 +199,8 @@ impl Cluster {
     }
 }
 
-/// Returns the first problem of a member that `which` selects. A cluster having only two voters is no reason against an upgrade.
+/// Returns the first problem of a master or witness whose name `which` accepts, together with the text that names that member. Problems of
+/// the masters as a whole, such as there being only two voters, are ignored, because they do not prevent an upgrade.
 fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(String, Problem)> {
     let is_meant = |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
     view.problems.into_iter().find(|(who, _)| is_meant(who))
@@ -278,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_stops_only_for_a_problem_of_a_member_that_is_not_being_restarted() {
+    fn upgrade_is_halted_only_by_a_problem_of_a_member_that_is_not_being_restarted() {
         for (who, stops) in [
             ("master a", true),
             ("witness w", true),

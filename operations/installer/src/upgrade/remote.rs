@@ -186,7 +186,7 @@ mod tests {
     /// shell, so the script's call of the service's `snapshot` subcommand runs a test script named `snapshot` in the directory of the
     /// certificates.
     #[test]
-    fn a_snapshot_is_saved_in_the_data_directory_wherever_the_store_is() {
+    fn upgrade_snapshot_is_saved_in_the_data_directory_even_if_the_store_is_located_elsewhere() {
         for store in ["data/server/store", "fast disk", "disk/store"] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().canonicalize().unwrap();

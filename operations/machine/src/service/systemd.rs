@@ -1,4 +1,4 @@
-//! A service under systemd.
+//! Manages a Xebec service on a machine whose init system is systemd.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! A folder of snapshots in S3-compatible storage. An object appears whole or not at all.
+//! Stores snapshots in a folder of an S3-compatible bucket. An uploaded object becomes visible only when it is complete.
 
 mod transport;
 
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_url_follows_from_the_options() {
+    fn s3_bucket_url_is_built_from_the_endpoint_region_tls_and_lookup_options() {
         for (endpoint, insecure, lookup_by_dns, expect) in [
             (
                 "",

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use api_machinery::{ObjectExt, ObjectMutExt};
 use serde_json::Value;
 
-/// Sorts the objects and removes their UIDs, so that they can be created again in this order.
+/// Sorts the objects into an order in which they can be created again, and removes their UIDs.
 pub fn prepare_export(objects: &mut [Value]) {
     objects.sort_by_key(order_of_creation);
     forget_uids(objects);
@@ -27,8 +27,9 @@ fn order_of_creation(object: &Value) -> usize {
     position.unwrap_or(FIRST.len())
 }
 
-/// Prepares objects to be created again, with new UIDs. A reference to an old UID would have the garbage collector delete a
-/// dependent, and would release a volume.
+/// Removes the UIDs from exported objects, and their references to each other's UIDs, so that the objects can be created again with new
+/// UIDs. A reference to an old UID would make the garbage collector delete a dependent, or would make a PersistentVolume count as released
+/// from its claim.
 fn forget_uids(objects: &mut [Value]) {
     let uids: HashSet<String> = objects.iter().map(|one| one.uid().to_owned()).collect();
     let is_exported = |reference: &Value| uids.contains(reference.text(&["uid"]));

@@ -5,7 +5,7 @@ use api_server::{Compare, Op, Txn};
 
 use crate::disk::is_terminating;
 
-/// The prefixes of the keys that may be created and updated while disks are low.
+/// The prefixes of the store keys that may still be created and updated while the masters are low on disk space.
 const WRITABLE: [&str; 10] = [
     "/registry/leases/",
     "/registry/minions/",

@@ -24,7 +24,8 @@ pub fn written_lease(txn: &Txn) -> Option<(&Bytes, &Bytes)> {
     }
 }
 
-/// Returns how long the update of a Lease from `old` to `new` may wait, or `None` if it changes more of the spec than `renewTime`.
+/// Returns how long the write that renews a Lease from `old` to `new` may be delayed, so that it can share a disk sync with other writes.
+/// Returns `None` if the write changes more of the spec than `renewTime`.
 pub fn max_delay(old: &[u8], new: &[u8]) -> Option<Duration> {
     let (old, new) = (scan::find(old, &["spec"])?, scan::find(new, &["spec"])?);
     let others = |spec| scan::members(spec).filter(|(name, _)| *name != b"renewTime");

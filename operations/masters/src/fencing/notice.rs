@@ -1,5 +1,5 @@
-//! The notice of a restore or reset, and its signature: HMAC-SHA256 keyed with the private key of the store's peer CA, which only the
-//! masters hold.
+//! The signed notice that tells former masters that a restore or reset has replaced their cluster. The signature is an HMAC-SHA256 keyed
+//! with the private key of the store's peer CA, which only the masters hold.
 
 use std::collections::BTreeSet;
 use std::io;

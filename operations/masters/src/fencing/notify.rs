@@ -1,5 +1,5 @@
-//! Notifies the former members of the cluster of the last restore or reset. The notice is sent to each former member's address until that
-//! member has stopped or rejoined.
+//! Tells the former members of the cluster that a restore or reset has replaced their cluster. The notice of the last restore or reset is
+//! sent to each former member's address until that member has stopped or rejoined.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,7 +25,8 @@ use crate::reset::record::{self, Record};
 const PERIOD: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Notifies former members of the last restore or reset until `stop` is cancelled. `api` is the address of this master's API.
+/// Tells the former members of the cluster that a restore or reset has happened, and keeps doing so until `stop` is cancelled. `api` is the
+/// address of this master's API.
 pub fn notify_of_reset(
     store: &Store,
     server: PathBuf,
@@ -125,8 +126,8 @@ impl Notifier {
         Ok(())
     }
 
-    /// Writes the reset record to the store. If the write fails or overwrites another master's, the only cost is that some notices are sent
-    /// again.
+    /// Writes the record of a cluster reset to the store. The write may fail, or overwrite another master's update of the record. The only
+    /// consequence is that some of the masters that the reset has excluded are notified again.
     async fn save(&self, record: &Record) {
         let put = self.store.put(PutRequest {
             key: Bytes::from_static(record::KEY),

@@ -1,8 +1,8 @@
-//! Fencing notices on the store's peer port. They use the same mutual TLS as the peer protocol, and are distinguished from it by their
-//! first bytes.
+//! Sends and receives fencing notices on the store's peer port. Such a notice tells a master that a restore or reset has excluded it from
+//! the cluster. Notices use the same mutual TLS as the peer protocol, and are distinguished from it by their first bytes.
 //!
-//! A notice is `MAGIC | length (u16) | signed notice`, and its response is one byte. No frame of the peer protocol begins like
-//! a notice, because the magic would be the length of an oversized frame.
+//! A notice is `MAGIC | length (u16) | signed notice`, and its response is one byte. No frame of the peer protocol begins like a notice,
+//! because the magic bytes, read as a frame length, would exceed the maximum size of a frame.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,12 +19,13 @@ use super::Fenced;
 const MAGIC: [u8; 4] = *b"RSET";
 /// How long a new connection may take to send the first bytes, which identify its protocol.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of connections whose protocol is not yet known.
+/// The maximum number of connections to the store's peer port that have been accepted, but whose protocol has not been identified yet.
 const MAX_UNSORTED: usize = 64;
 
 type Stream = Box<dyn PeerStream>;
 
-/// The peer network of a master's store member, which also handles fencing notices.
+/// The transport between a master's store member and its peers. Its port also receives fencing notices, which tell a master to stop because
+/// a restore or reset has left it out of the cluster.
 #[derive(Clone)]
 pub struct PeerPort {
     pub tcp: Tcp,

@@ -1,5 +1,5 @@
-//! The API at `/xebec/kubernetes-version`: GET shows the version and how far the masters are, and POST begins a change. It is for
-//! administrators: no default role grants access to the path.
+//! The API at `/xebec/kubernetes-version`. GET shows the cluster's Kubernetes version and each master's progress in switching to it, and
+//! POST begins a change of the version. It is for administrators: no default role grants access to the path.
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};

@@ -1,5 +1,8 @@
-//! The task with which a master follows changes of the cluster's Kubernetes version and feature gates: it restarts in its turn, and as the
-//! leader it finishes a downgrade. All state is in the store, so a master may be killed at any point.
+//! The task with which a master follows changes of the cluster's Kubernetes version and feature gates. The masters restart one after
+//! another to apply such a change, and this task restarts its master when it is that master's turn. On the leader, it also finishes a
+//! downgrade.
+//!
+//! All state is in the store, so a master may be killed at any point.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ const NODES: &str = "/registry/minions/";
 const KUBELET_VERSION: [&str; 3] = ["status", "nodeInfo", "kubeletVersion"];
 /// The signer of the ClusterTrustBundle that a controller keeps for the API server's CA.
 const API_SERVER_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
-/// The number of objects in one read.
+/// The maximum number of objects that one range request reads from the store.
 const PAGE: i64 = 200;
 /// The maximum number of obstacles to a version change that are listed by name. The rest are only counted.
 const MAX_NAMED: usize = 50;
@@ -118,8 +118,9 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
     })
 }
 
-/// Returns whether a controller or a node creates this object, and would create it again. That includes every PodCertificateRequest: it is
-/// the pod that requests the certificate, and not the request, that blocks a downgrade.
+/// Returns whether a controller or a node creates this object, and would create it again. Such an object does not block a downgrade of the
+/// Kubernetes version. This is true of every PodCertificateRequest, because the downgrade is blocked by the pod that asks for the
+/// certificate instead.
 fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
     match &*kind.kind {
         "ClusterTrustBundle" => object.text(&["spec", "signerName"]) == API_SERVER_SIGNER,
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_objects_that_users_requested_block_a_kubernetes_downgrade() {
+    fn downgrade_is_blocked_only_by_newer_fields_and_kinds_that_users_chose_to_use() {
         let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
         let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
         let with_policy =

@@ -32,7 +32,8 @@ pub struct Rollout {
     with_manifests: BTreeSet<String>,
 }
 
-/// A downgrade of the Kubernetes version in progress, during which a master may still accept writes of the higher version.
+/// A downgrade of the cluster's Kubernetes version that is in progress. Until all masters have restarted, one of them may still run the
+/// higher version and accept objects that only this version supports.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Lowering {
@@ -114,7 +115,7 @@ impl Record {
         self.settings.features() == IMPLIED && self.rollout.lowering.is_none()
     }
 
-    /// Returns whether `master` has started with the cluster's features.
+    /// Returns whether `master` was last started with the Kubernetes version and the feature gates that the cluster's settings now specify.
     pub(super) fn is_current(&self, master: &str) -> bool {
         self.rollout.features_of(master) == self.settings.features().to_string()
     }

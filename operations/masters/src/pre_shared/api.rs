@@ -27,7 +27,7 @@ use crate::{json_key, server_token};
 /// The maximum number of unfinished token exchanges. A further exchange evicts the oldest.
 const MAX_SESSIONS: usize = 4096;
 const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of proofs that are queued for verification.
+/// The maximum number of join attempts that wait for the verification of their proof that the client knows the pre-shared token.
 const MAX_QUEUED: usize = 256;
 /// How long verification pauses after a client has sent a wrong proof that it knows the pre-shared token.
 const DELAY_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -45,7 +45,8 @@ struct Session {
 struct Attempt {
     session: Session,
     proof: String,
-    /// The question that `xebec check` asks, if this attempt is such a check. A check is answered without issuing a join token.
+    /// The JSON description of a machine for which `xebec check` asks whether it could join, or `None` for a real join attempt. Such a
+    /// check is answered without issuing a join token.
     question: Option<String>,
     response: oneshot::Sender<Result<Value, Status>>,
 }
@@ -228,7 +229,8 @@ impl Api {
 }
 
 impl Issuer {
-    /// Verifies the queued proofs and issues join tokens, whose Secrets it creates with the `admin` client.
+    /// Processes the queue of machines that want to join with a pre-shared token. It verifies each machine's proof that it knows the token,
+    /// and then issues a join token, whose Secret it creates with the `admin` client.
     pub async fn run(&self, admin: &Client, pki: &Pki) {
         let (mut queue, mut next_warning, mut failures) =
             (self.0.lock().await, Instant::now(), 0_u64);

@@ -15,7 +15,8 @@ use crate::join_token::{JoinToken, Role};
 use crate::preflight::{Applicant, Verdict};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of an exchange request. It is longer than a master takes to process a full queue of wrong proofs.
+/// The timeout of a request in the exchange of a pre-shared token for a join token. It is longer than a master takes to work through a full
+/// queue of attempts with a wrong token.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, thiserror::Error)]
@@ -63,8 +64,11 @@ pub async fn check(
     key.open_answer(&grant).ok_or(ExchangeError::Unproven)
 }
 
-/// Proves to the master at `url` that this machine knows the pre-shared `token`. It tries each token scope that admits `role` until the
-/// token matches, and returns the session key and the master's grant.
+/// Proves to the master at `url` that this machine knows the pre-shared `token`. Returns the session key and the master's encrypted
+/// response.
+///
+/// A master may have a server token and an agent token. The function tries each one that allows a machine to join in `role`, until one
+/// matches. If `question` is set, it is sent with the proof, and the master only answers it.
 async fn prove(
     url: &str,
     role: Role,

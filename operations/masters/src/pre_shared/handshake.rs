@@ -1,7 +1,8 @@
-//! The messages of the pre-shared token exchange, and SPAKE2 with key confirmation. This module does no I/O.
+//! The messages with which a machine exchanges a pre-shared token for a join token. The exchange uses SPAKE2 with key confirmation. This
+//! module does no I/O.
 //!
-//! The joining machine proves its key first, so that a master sees and can delay every wrong guess. The master's proof is the authenticated
-//! encryption of the join token.
+//! The joining machine proves first that it has derived the shared key, so that a master sees every wrong guess of the token and can delay
+//! its response. The master then proves the same by sending the join token under authenticated encryption with that key.
 
 use aws_lc_rs::{constant_time, hmac};
 use serde::{Deserialize, Serialize};
@@ -18,9 +19,9 @@ pub type SessionId = [u8; 16];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// The token that joins machines in every role, and decrypts snapshots.
+    /// The pre-shared server token. Machines can join with it in every role, and it also decrypts snapshots.
     Server,
-    /// The token that joins only agents.
+    /// The pre-shared token with which machines can join the cluster only as agents, and not as masters.
     Agent,
 }
 
@@ -37,13 +38,14 @@ impl Scope {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Request {
-    /// Starts an exchange. The response is a [`Challenge`].
+    /// Starts the SPAKE2 exchange in which a joining machine proves that it knows the pre-shared token. The response is a [`Challenge`].
     Start {
         role: Role,
         scope: Scope,
         message: Message,
     },
-    /// Finishes an exchange with the machine's proof. The response is a [`Grant`].
+    /// Finishes the exchange of a pre-shared token for a join token. `proof` shows that the joining machine has derived the same key as the
+    /// master. The response is a [`Grant`].
     Finish { session: SessionId, proof: String },
     /// Finishes an exchange without requesting a join token, and instead asks whether the cluster would admit the machine. `question` is
     /// the JSON of an optional `Applicant`. The response is a [`Grant`] that holds a [`Verdict`].
@@ -123,7 +125,8 @@ impl SessionKey {
         Ok(Grant { encrypted })
     }
 
-    /// Decrypts the verdict in `grant`. Returns `None` if the other side derived a different key.
+    /// Decrypts the master's answer in `grant` to the question whether the cluster would admit this machine. Returns `None` if the master
+    /// derived a different session key.
     pub fn open_answer(&self, grant: &Grant) -> Option<Verdict> {
         let text = encryption::decrypt_text(&self.derive("verdict"), &grant.encrypted)?;
         Some(serde_json::from_str(&text).unwrap_or(Verdict::Unknown))

@@ -27,7 +27,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Reads the record from the store, and returns it with the revision of its last change.
+    /// Reads the record of the cluster's pre-shared join tokens from the store, and returns it with the revision of its last change.
     pub(super) async fn read(store: &Store) -> Result<(i64, Self)> {
         Ok(json_key::get(store, KEY).await?.unwrap_or_default())
     }

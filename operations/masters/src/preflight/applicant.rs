@@ -1,4 +1,5 @@
-//! Asks whether the cluster would admit a machine, and answers that question on a master.
+//! The preflight check of whether the cluster would let a machine join. It has both sides: the request that the machine sends before it
+//! joins, and the decision that a master makes about it.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +19,7 @@ use crate::{Options, PATH, admission, node_name, witness};
 /// The HTTP status with which a master refuses a join.
 const CONFLICT: u16 = 409;
 
-/// A machine that has not joined yet, as it would present itself.
+/// A machine that has not joined the cluster yet, described by the role and identity with which it would ask to join.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Applicant {
@@ -33,16 +34,17 @@ pub enum Applicant {
     Witness(witness::JoinRequest),
 }
 
-/// What the cluster would do with an [`Applicant`].
+/// The cluster's answer to a dry run of a join: whether it would admit the machine that an [`Applicant`] describes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
     Admitted,
     Refused(String),
-    /// The name belongs to an existing Node that has no node key. That Node may be of a kubelet that has just stopped on the same machine.
-    /// The name becomes free once the Node is no longer Ready.
+    /// The requested name belongs to an existing Node that has no node key, which is the public key that ties a Node to its machine. That
+    /// Node may have been registered by a kubelet that has just stopped on the same machine. The name becomes free once the Node is no
+    /// longer Ready.
     NameInUse(String),
-    /// No verdict could be obtained, because the cluster is unavailable or its master is older than version 0.5.
+    /// It is unknown whether the machine could join, because the cluster is unavailable or its master is older than version 0.5.
     Unknown,
 }
 
@@ -74,7 +76,7 @@ impl Applicant {
         })
     }
 
-    /// Returns the role that the applicant's token must allow: agent, server or witness.
+    /// Returns the role in which the machine asks to join the cluster: agent, server or witness. Its join token must allow that role.
     pub(crate) fn role(&self) -> Role {
         match self {
             Self::Agent { .. } => Role::Agent,
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn preflight_refuses_an_agent_only_if_its_node_name_has_the_key_of_another_machine() {
+    fn preflight_refuses_an_agent_only_if_the_node_of_its_name_has_another_machines_node_key() {
         let why = || NameTaken("a".to_owned()).to_string();
         for (owner, ready, expected) in [
             (Some("own"), "True", Verdict::Admitted),

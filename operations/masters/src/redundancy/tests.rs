@@ -53,7 +53,7 @@ fn every_member_fault_is_reported_and_lowers_the_failure_tolerance() {
 }
 
 #[test]
-fn finished_repair_is_reported_as_long_as_its_old_data_is_kept() {
+fn finished_member_repair_is_reported_while_the_data_from_before_the_repair_is_kept() {
     let found = assess(3, |member| {
         let mut repair = Repair::default();
         repair.finished_unix_seconds = Some(1);

@@ -28,7 +28,7 @@ pub fn next_revision(known: i64, now: Timestamp) -> i64 {
     known.saturating_add(LEAST_STEP + (now - EARLIEST_CLOCK).max(0))
 }
 
-/// The record of the last restore or reset.
+/// The record of the last restore from a snapshot, or reset of the cluster. It names the new cluster and the clusters that it replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -40,7 +40,8 @@ pub struct Record {
     pub unaware: BTreeSet<String>,
 }
 
-/// A former cluster: one whose data a restore or reset either starts from or replaces.
+/// A cluster as it was before a restore or reset. The restore or reset either takes its data from this cluster, or replaces this cluster's
+/// data.
 pub struct Former {
     pub cluster: u64,
     pub members: Vec<Member>,
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn next_revision_exceeds_all_known_revisions_whatever_the_clock_shows() {
+    fn revision_after_a_restore_exceeds_all_earlier_revisions_even_if_the_clock_is_wrong() {
         let day = 86_400_000_000;
         let at = |micros| Timestamp::from_microsecond(micros).unwrap();
         let today = EARLIEST_CLOCK + 400 * day;
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn former_members_are_fenced_unless_the_new_cluster_is_a_copy() {
+    fn former_members_are_told_to_stop_unless_the_restored_cluster_is_only_a_copy() {
         let member = |name: &str, url: &str| Member {
             name: name.to_owned(),
             peer_urls: vec![url.to_owned()],

@@ -1,5 +1,6 @@
-//! The record of this machine's last start. Only a difference from that record shows that an operator has changed a flag: the store knows
-//! masters by name, and cannot tell a changed flag from a replaced or reverted machine.
+//! The record, kept on this machine, of the flags with which the master last started. A flag counts as changed by an operator only if it
+//! differs from this record. The store cannot decide that, because it knows masters only by name, and so cannot tell a changed flag from a
+//! machine that was replaced or reverted to an older state.
 
 use std::path::Path;
 
@@ -7,16 +8,17 @@ use cluster_settings::Values;
 use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-/// The file in `DATA_DIR/server` that records the last start.
+/// The name of the file in `DATA_DIR/server` that records this master's previous start, including the flags that it ran with.
 pub const FILE: &str = "last-start.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum LastStart {
-    /// This master founds the cluster, or it last ran a version before 0.4.
+    /// Nothing is recorded about this master's last start. Either this master is creating a new cluster, or it last ran a version of Xebec
+    /// before 0.4.
     #[default]
     Unknown,
-    /// This master has joined, and has not run since.
+    /// This master has joined the cluster, but has not yet run as one of its members.
     Joined,
     /// The cluster was restored from a backup onto this machine, which has never run as a member of that cluster.
     Restored,

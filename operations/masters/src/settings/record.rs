@@ -27,7 +27,8 @@ const LOCAL_STORAGE: &str = "local-storage";
 #[serde(rename_all = "camelCase", remote = "Self")]
 pub struct Record {
     pub settings: ClusterSettings,
-    /// The changeable flags of each master's last start, keyed by master. Masters without such flags are omitted.
+    /// For each master, the flags for changeable cluster settings that it was given when it last started. Masters without such flags are
+    /// omitted.
     flags: BTreeMap<String, Values>,
     /// Whether local storage is disabled. It is not part of `settings`, because nodes do not need it.
     #[serde(default)]
@@ -49,7 +50,8 @@ pub struct Original {
     pub peer_urls: Vec<String>,
     /// The address settings of the original cluster, which this copy of the cluster does not use.
     pub addresses: Values,
-    /// Whether the original's addresses have been removed from the copy's objects.
+    /// Whether the addresses of the original cluster have been removed from the objects of this cluster, which is a copy that was restored
+    /// from a snapshot of the original.
     pub is_detached: bool,
 }
 
@@ -109,7 +111,8 @@ impl Record {
         }
     }
 
-    /// Applies the flags that an operator has added, changed or removed since this master's last start.
+    /// Updates the cluster's settings when a master starts, from the flags that an operator has added, changed or removed since that
+    /// master's last start.
     pub fn start(&mut self, start: &Start<'_>, now: Timestamp) -> Result<(), Invalid> {
         let own = ClusterSettings::changeable(start.flags);
         let recorded = self.flags.get(start.name).cloned().unwrap_or_default();
@@ -234,8 +237,8 @@ impl Record {
         self.note_changes(&before, "restore as a copy", now);
     }
 
-    /// Promotes this cluster, a copy, to take the place of the original cluster. It takes over each of the original's address settings for
-    /// which it has no value of its own.
+    /// Promotes this cluster, which is a copy of another cluster, to replace that original. Each address setting that this cluster has not
+    /// set itself gets the value that it had in the original.
     pub fn promote(&mut self, user: &str, now: Timestamp) -> Result<(), ChangeError> {
         let Some(Original { mut addresses, .. }) = self.original.take() else {
             return Ok(());
@@ -252,7 +255,8 @@ impl Record {
         )
     }
 
-    /// Returns a description of every setting. Only the flags of the current `masters` are included.
+    /// Returns every cluster setting with its value, the origin of that value, and the masters' flags for it that are ignored. Only the
+    /// flags of the masters named in `masters` are considered.
     pub fn describe(&self, masters: &[String]) -> Vec<Setting> {
         let (all, not_default) = (self.values(), Values::from(self.settings.clone()));
         let changeable = ClusterSettings::changeable(&all);

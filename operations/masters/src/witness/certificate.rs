@@ -1,5 +1,5 @@
-//! The witness's key and certificate. They are replaced at every start and every week, because a router's clock cannot be relied on to tell
-//! when they expire.
+//! Manages the key and certificate of the witness, a voting member of the store that is not a master. They are replaced at every start and
+//! every week. The witness may run on a device such as a router, whose clock cannot be relied on to tell when they expire.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};

@@ -13,7 +13,8 @@ use super::certificate::Certificate;
 use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
 use crate::versions;
 
-/// The interval between heartbeats. Each heartbeat costs two replication rounds of the leader, which is much of an idle witness's work.
+/// The interval between the witness's heartbeats. Each heartbeat makes the leader replicate to the members twice, and that replication is a
+/// large part of an idle witness's work.
 const PERIOD: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 const TTL_SECONDS: i64 = 10;

@@ -61,8 +61,8 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Joins the cluster, unless `folder` shows that the witness has already joined. `await_address` waits until the machine has the given
-    /// address, or detects one.
+    /// Joins the witness to the cluster, unless `folder` shows that it has already joined. `await_address` is called to get the witness's
+    /// IP address. If it is given an address, it waits until the machine has that address. If it is given `None`, it detects one.
     pub async fn begin(
         options: &Options,
         name: String,

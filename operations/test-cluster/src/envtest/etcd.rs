@@ -1,5 +1,6 @@
-//! The stand-in for `etcd` in the envtest assets folder. It stores nothing: it passes envtest's health check, and names its data directory
-//! in the response. The API server keeps its objects there while it is stopped, so they last as long as they would in etcd.
+//! The stand-in for `etcd` in the envtest assets folder. It stores nothing itself. It only answers envtest's health check, and names its
+//! data directory in that response. When the API server stops, it saves its objects in that directory, so they last as long as they would
+//! in etcd.
 
 use std::fs::File;
 use std::io::{BufReader, ErrorKind};
@@ -27,7 +28,7 @@ fn authority(urls: &str) -> Option<&str> {
     urls.strip_prefix("http://")?.split([',', '/']).next()
 }
 
-/// Serves the stand-in for etcd at `urls` until the future is dropped.
+/// Serves a fake etcd at `urls` until the future is dropped. It stores nothing, and only answers envtest's health check.
 pub async fn serve(urls: &str, data_dir: &Path) -> Result<()> {
     let address = authority(urls)
         .with_context(|| format!("--listen-client-urls must be http://HOST:PORT: {ONLY_HEALTH}"))?;
@@ -63,14 +64,16 @@ async fn respond(mut stream: TcpStream, health: String) -> std::io::Result<()> {
     stream.write_all(response.as_bytes()).await
 }
 
-/// The data directory of the stand-in for etcd, locked for one API server.
+/// The data directory of the program that replaces etcd under envtest. The API server keeps its objects there while it is stopped. The
+/// directory is locked, so that only one API server uses it.
 pub struct DataDir {
     file: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
-    /// Finds and locks the data directory of the stand-in for etcd at `urls`. Returns `None` if the URLs are those of a real etcd.
+    /// Finds and locks the data directory of the fake `etcd` at `urls`, which Xebec provides for envtest. Returns `None` if the URLs are
+    /// those of a real etcd.
     pub async fn of(urls: &str) -> Result<Option<Self>> {
         let Some(address) = authority(urls) else {
             return Ok(None);

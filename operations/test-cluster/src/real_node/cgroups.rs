@@ -42,7 +42,7 @@ pub(super) fn hierarchies() -> io::Result<Vec<Hierarchy>> {
     Ok(all)
 }
 
-/// Creates a child of `parent` with the name of `directory`, and moves this process there.
+/// Creates a cgroup below `parent`, named like the last component of `directory`, and moves this process into it.
 pub(super) fn enter(parent: &Path, directory: &Path) -> io::Result<()> {
     let own = parent.join(directory.file_name().unwrap_or_default());
     fs::create_dir(&own)?;

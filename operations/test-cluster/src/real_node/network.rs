@@ -22,7 +22,7 @@ pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 100);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 2);
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 3);
 const DEVICE: &str = "eth0";
-/// The name of the peer end of an offline node's network device.
+/// The name of the other, unconnected end of the veth pair that an offline test node uses as its network device.
 const PEER: &str = "nowhere";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -1,4 +1,4 @@
-//! Computes the next status of a simulated pod. Pure.
+//! Computes the next status of a simulated pod. It does no I/O.
 //!
 //! Container statuses are written when the phase or the spec changes. In between, whatever a test writes to them is kept.
 

@@ -49,8 +49,8 @@ pub(super) fn remove_extensions(objects: &mut Vec<Entry>) -> Option<String> {
     })
 }
 
-/// Detaches the objects from the original cluster's machines. The Nodes become simulated, or are removed if the test cluster has a real
-/// node.
+/// Removes the references to the original cluster's machines from the objects that a test cluster is started with. The Nodes are turned
+/// into simulated nodes, or are removed if the test cluster has a real node.
 pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
     objects.retain(|entry| OF_THE_API_SERVER.iter().all(|key| entry.key != *key));
     edit(objects, "/registry/endpointslices/default/", |slice| {
@@ -94,7 +94,8 @@ fn for_real_node(objects: &mut Vec<Entry>) {
     });
 }
 
-/// Unbinds the local volumes, whose data was on the former node. Their claims get new, empty volumes.
+/// Removes the local PersistentVolumes from `objects` and unbinds their claims, because the volumes' data was on a node of the cluster that
+/// the objects came from. The claims then get new, empty volumes.
 fn unbind_local_volumes(objects: &mut Vec<Entry>) {
     let mut lost = Vec::new();
     edit(objects, "/registry/persistentvolumes/", |volume| {

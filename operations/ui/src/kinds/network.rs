@@ -1,4 +1,4 @@
-//! The rows of Services, their endpoints, Ingresses and NetworkPolicies.
+//! Builds the UI's table rows for Services, their endpoints, Ingresses and NetworkPolicies.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The rows of the workload kinds, which create pods.
+//! Builds the UI's table rows for workloads, which are the kinds that create pods, such as Deployments.
 
 use api_machinery::ObjectExt;
 use serde_json::Value;

@@ -24,7 +24,7 @@ pub(super) const ATTEMPTS_LIMIT: usize = 16;
 
 type Decision = Result<(), AuthError>;
 
-/// One version of the users and roles, decoded.
+/// A decoded snapshot of etcd's authentication state: its users and roles at one point in time.
 pub(super) struct Snapshot {
     pub rows: Arc<AuthRows>,
     pub state: AuthState,
@@ -130,8 +130,8 @@ impl Access<'_> {
 }
 
 impl Front {
-    /// Runs a request if `check` authorizes the caller. The store that `run` receives fences the request, and the request is retried if
-    /// users or roles have changed meanwhile.
+    /// Runs a request if `check` authorizes the caller. `run` receives a store handle whose reads and writes fail if users or roles have
+    /// changed since the check. In that case the request is authorized and run again.
     pub(crate) async fn authorized<R: Clone, T, F>(
         &self,
         mut request: R,
@@ -156,8 +156,9 @@ impl Front {
         Err(AuthError::OldRevision)
     }
 
-    /// Returns the auth rows under which `check` authorizes the caller. The member catches up before it rejects a caller, because the token
-    /// or the permission may just have been granted on another member.
+    /// Runs `check` against the stored users and roles, and returns the version of them with which it authorized the caller. Before the
+    /// member rejects a caller, it catches up with the leader and checks again, because the token or the permission may just have been
+    /// granted on another member.
     pub(crate) async fn authorize(
         &self,
         check: impl Fn(&Access<'_>) -> Decision,

@@ -238,7 +238,8 @@ fn encode_all<M: Message>(all: &BTreeMap<String, M>) -> Vec<(Bytes, Bytes)> {
         .collect()
 }
 
-/// The store's rows for the contents of etcd's buckets: `authRevision`, `authUsers` and `authRoles`.
+/// Converts etcd's authentication data to the key-value rows in which this store keeps it. `revision` is etcd's `authRevision`, and `users`
+/// and `roles` are the entries of its buckets `authUsers` and `authRoles`.
 pub fn auth_rows(
     revision: Bytes,
     users: &[(Bytes, Bytes)],

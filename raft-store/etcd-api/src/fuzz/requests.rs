@@ -96,7 +96,8 @@ fn protobuf<M: Message + Default + PartialEq + std::fmt::Debug>(data: &[u8]) -> 
     true
 }
 
-/// Fuzzes the JSON form of `M`, and returns whether all JSON texts in `data` were accepted.
+/// Parses the fuzz input `data` as a sequence of JSON messages of the type `M`, and checks that each survives a round trip through JSON.
+/// Returns whether the input was accepted.
 fn json<M>(data: &[u8]) -> bool
 where
     M: Message + Default + PartialEq + std::fmt::Debug + Serialize + DeserializeOwned,
@@ -118,7 +119,8 @@ fn of_json<M: Message + DeserializeOwned>(text: &str) -> Vec<Vec<u8>> {
     vec![message.encode_to_vec()]
 }
 
-/// Returns two sample bodies: `text` alone, and `text` followed by a copy of it with a null field.
+/// Returns two sample request bodies for fuzzing, made from the JSON object `text`. The first is `text` itself. The second is `text`
+/// followed by a copy of it that has an additional field with the value null.
 fn texts(text: &str) -> Vec<Vec<u8>> {
     let one = text.as_bytes().to_vec();
     let nulls = text

@@ -16,8 +16,8 @@ fn learners(members: &[Member]) -> Vec<&[String]> {
     learners.map(|member| &*member.peer_urls).collect()
 }
 
-/// Asserts that a membership change shows in the response to it, in the local list of the member that responded, and in every linearizable
-/// list.
+/// Asserts that three kinds of member lists show the `expected` learners after a membership change: the `response` to the change, the local
+/// list of the member `asked` that sent that response, and a linearizable list from each running member.
 async fn check_shown(cluster: &Cluster, asked: usize, response: &[Member], expected: &[&[String]]) {
     assert_eq!(learners(response), expected, "the answer");
     let own = cluster.member(asked).members(false).await.unwrap();
@@ -68,7 +68,7 @@ async fn with_lost_response<T>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn membership_change_whose_response_was_lost_is_not_rejected() {
+async fn membership_change_succeeds_even_if_the_response_to_its_first_attempt_is_lost() {
     let mut cluster = Cluster::found(3).await;
     let leader = cluster.leader(None).await;
     let asked = (leader + 1) % 3;

@@ -45,7 +45,8 @@ impl Faults {
         Ok(Self { folder, journal })
     }
 
-    /// Runs the `work` of a call and injects the requested fault, if any. Both are written to the journal.
+    /// Runs the `work` of the CSI call `call`, and injects the fault that the test has requested for that call, if any. The call's outcome
+    /// and the fault are written to the driver's journal file.
     pub async fn around<T>(
         &self,
         call: &str,

@@ -1,5 +1,5 @@
-//! The file systems of volumes: ext4, or xfs if the volume is large enough. Only xfs can grow while mounted on machines that deny
-//! CAP_SYS_RESOURCE to their processes.
+//! Manages the file systems of the test CSI driver's volumes. A volume gets xfs if it is large enough for it, and otherwise ext4. On a
+//! machine that denies `CAP_SYS_RESOURCE` to its processes, only xfs can grow while it is mounted.
 
 use std::path::Path;
 

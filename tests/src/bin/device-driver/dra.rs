@@ -82,7 +82,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the path of a device's CDI spec. The spec names the claim, so that the driver remembers it across restarts.
+    /// Returns the path of a device's CDI spec file. That file names the claim that the device was prepared for, so that the driver still
+    /// knows the claim after a restart.
     fn spec(&self, device: &str) -> PathBuf {
         Path::new(CDI_DIRECTORY).join(format!("{}-{device}.json", self.name))
     }

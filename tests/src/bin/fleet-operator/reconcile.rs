@@ -1,4 +1,5 @@
-//! The reconcile loop, which keeps a roster ConfigMap for each fleet, and finalizes fleets that are deleted.
+//! The reconcile loop of the test operator. For each `Fleet` custom resource it maintains a ConfigMap named `NAME-roster`, and it runs the
+//! finalizer of Fleets that are deleted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use crate::fleet::{Fleet, GROUP, definition};
 
 pub const SERVICE: &str = "fleet-operator";
 
-/// Registers the CRD and the webhooks, and returns once the API server serves fleets.
+/// Registers the test operator's CRD and webhooks, and returns once the API server serves its `Fleet` custom resources.
 pub async fn all(client: &Client, namespace: &str, authority: &str) -> Result<()> {
     let at = |path: &str| {
         json!({

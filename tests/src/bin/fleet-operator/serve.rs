@@ -42,7 +42,8 @@ impl Certificate {
     }
 }
 
-/// Serves the webhooks' reviews forever.
+/// Serves the review requests that the API server sends to this operator's webhooks, over HTTPS. It returns only if listening or accepting
+/// fails.
 pub async fn reviews(tls: TlsAcceptor) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     loop {

@@ -75,7 +75,8 @@ impl Disk {
         output(shutdown.arg(&self.mount_point)).map(drop)
     }
 
-    /// Mounts the disk as a power cut has left it. It mounts a copy, because the former file system may not be released yet.
+    /// Mounts the disk again with the content that a simulated power cut has left on it. It mounts a copy of the disk image, because the
+    /// kernel may not have released the former file system yet.
     pub fn restore_power(&self) -> Result<()> {
         let copy = self.image.with_extension("cut");
         let mut cp = Command::new("cp");

@@ -48,7 +48,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// Starts a cluster that has the chart `app` and the index of a repository in `server/static`.
+    /// Starts a cluster whose directory `server/static` holds a Helm repository with the test chart `app`. Returns `None` if Helm is not
+    /// installed.
     fn new() -> Result<Option<Self>> {
         let Some(programs) = from_conda() else {
             tests::skip::because("helm is not installed");
@@ -130,7 +131,7 @@ fn chart(name: &str, values: Value) -> Value {
 }
 
 #[test]
-fn helm_chart_installs_from_a_repository_and_no_persistent_volume_claim_is_deleted() -> Result<()> {
+fn helm_chart_claims_survive_an_upgrade_and_the_deletion_of_the_helm_chart_object() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -195,7 +196,8 @@ fn helm_chart_installs_from_a_repository_and_no_persistent_volume_claim_is_delet
 }
 
 #[test]
-fn a_release_of_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Result<()> {
+fn helm_release_installed_by_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Result<()>
+{
     let Some(mut setup) = Setup::new()? else {
         return Ok(());
     };
@@ -273,7 +275,8 @@ fn chart_for_another_namespace_needs_an_administrators_permission() -> Result<()
 }
 
 #[test]
-fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_claim() -> Result<()> {
+fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_persistent_volume_claim()
+-> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };

@@ -109,7 +109,8 @@ fn serves_page(url: &str, host: &str) -> Result<()> {
 }
 
 #[test]
-fn gateway_crds_are_installed_but_never_replaced_or_deleted() -> Result<()> {
+fn gateway_api_crds_are_installed_but_never_deleted_and_those_changed_by_others_are_kept()
+-> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let [earlier, changed, untouched, deleted] = [0, 1, 2, 6].map(|at| GATEWAY_KINDS[at]);

@@ -24,7 +24,8 @@ use routes::{Fixture, discover};
 const CONCURRENCY: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_needs_its_own_permission_and_exposes_or_changes_nothing_else() -> Result<()> {
+async fn every_api_route_needs_its_own_permission_and_that_permission_grants_nothing_more()
+-> Result<()> {
     let provider = IdentityProvider::start()?;
     let flags = logins::flags(&provider)?;
     let flags = Vec::from_iter(flags.iter().map(String::as_str));

@@ -105,7 +105,8 @@ fn verbs(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// Checks what tools read to assess a cluster: the served groups, the leaders, and health.
+/// Checks what tools read to assess a cluster: the APIServices of the served groups, the leader election Leases of the scheduler and the
+/// controllers, and the health endpoints.
 #[test]
 fn control_plane_serves_its_api_services_leader_leases_and_health_endpoints() -> Result<()> {
     let cluster = Cluster::control_plane()?;

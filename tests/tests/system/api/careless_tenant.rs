@@ -1,4 +1,5 @@
-//! The quick form of `tests/tenants`, which checks that one tenant's extreme objects do not disturb another tenant.
+//! Runs the quick subset of the cases in `tests/tenants`. They check that one tenant's extreme objects, such as very large ones, do not
+//! disturb another tenant.
 
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};

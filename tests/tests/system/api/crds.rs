@@ -43,7 +43,7 @@ fn files() -> Result<Vec<PathBuf>> {
 }
 
 #[test]
-fn crds_of_real_software_are_served() -> Result<()> {
+fn crds_from_real_third_party_projects_become_established_and_are_served() -> Result<()> {
     let files = files()?;
     if files.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Tests everyday operations on custom resources, with every kubectl of the machine.
+//! Tests everyday operations on custom resources, with each version of kubectl that is installed on the test machine.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, contains, kubectls, run};

@@ -106,7 +106,8 @@ fn each_device_is_allocated_to_one_pod_even_after_a_crash() -> Result<()> {
 }
 
 #[test]
-fn a_taint_rule_previews_evictions_then_evicts_and_keeps_new_pods_away() -> Result<()> {
+fn device_taint_rule_only_counts_devices_with_effect_none_and_evicts_with_no_execute() -> Result<()>
+{
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;

@@ -1,4 +1,5 @@
-//! Tests that masters publish the names in their API certificates, which no node's certificate may get.
+//! Tests that masters publish the host names and addresses of their API serving certificates in a ConfigMap. No node may get a certificate
+//! for one of these names.
 
 use std::time::Duration;
 

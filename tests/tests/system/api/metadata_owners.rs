@@ -528,7 +528,7 @@ fn report(findings: Vec<String>) {
 }
 
 #[test]
-fn every_finalizer_label_annotation_and_taint_in_the_code_has_a_declared_maintainer() {
+fn every_finalizer_label_annotation_and_taint_declares_what_updates_or_removes_it() {
     let files = product();
     let found: BTreeSet<&str> = files.iter().flat_map(|(_, text)| marks(text)).collect();
     let known: BTreeSet<&str> = MARKS.iter().map(|(name, _)| *name).collect();
@@ -579,7 +579,7 @@ fn every_known_finalizer_has_a_controller_that_removes_it() {
 }
 
 #[test]
-fn every_file_that_writes_status_conditions_has_a_declared_maintainer_for_them() {
+fn every_source_file_that_writes_status_conditions_is_listed_in_the_conditions_table() {
     let mut findings = Vec::new();
     for (path, text) in product() {
         let row = CONDITIONS.iter().find(|(file, ..)| *file == path);

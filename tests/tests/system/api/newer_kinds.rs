@@ -47,7 +47,8 @@ fn allow_jane(kubectl: &Kubectl, resources: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn trust_bundle_of_a_signer_needs_the_permission_to_attest() -> Result<()> {
+fn creating_a_trust_bundle_with_a_signer_name_needs_the_attest_permission_for_that_signer()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     allow_jane(&kubectl, &["clustertrustbundles"])?;
@@ -87,7 +88,8 @@ fn trust_bundle_of_a_signer_needs_the_permission_to_attest() -> Result<()> {
     )
 }
 
-/// Creates the node `n` with a pod that mounts a certificate, and returns the request that the node would make for it.
+/// Creates the node `n`, and a pod on it that mounts a pod certificate. Returns the PodCertificateRequest that the node would create for
+/// that pod.
 fn request_of_a_pod(kubectl: &Kubectl) -> Result<Value> {
     let object = |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
     let mut pod = object("Pod", "p");

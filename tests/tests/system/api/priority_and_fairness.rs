@@ -14,7 +14,8 @@ use crate::raw_client::{Client, NOBODY};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flow_schema_takes_effect_and_is_observable() -> Result<()> {
+async fn new_flow_schema_takes_effect_and_its_dangling_condition_follows_its_priority_level()
+-> Result<()> {
     let cluster = Cluster::control_plane_and(&["--max-requests-inflight=50"])?;
     let (kubectl, client) = (cluster.kubectl()?, Client::of(&cluster).await?);
     let create = |kind: &str, spec| {

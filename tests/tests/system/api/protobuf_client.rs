@@ -136,7 +136,7 @@ fn deployment() -> Deployment {
 }
 
 #[tokio::test]
-async fn typed_clients_need_nothing_but_protobuf() -> Result<()> {
+async fn a_client_that_sends_and_accepts_only_protobuf_can_use_the_api() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = ProtobufClient(cluster.client().await?);
     let mut watch = client

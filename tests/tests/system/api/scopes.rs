@@ -1,4 +1,5 @@
-//! Tests lists and watches of the whole binary against a plain map as the model.
+//! Tests the lists and watches of a real `xebec` process. It makes pseudo-random writes, and compares the results with a model of the
+//! objects in a plain map.
 
 #[path = "../../../../control-plane/api-server/tests/api/model.rs"]
 mod model;
@@ -23,7 +24,7 @@ fn steps(mut state: u64) -> impl Iterator<Item = Step> {
 }
 
 #[tokio::test]
-async fn lists_and_watches_show_what_was_written() -> Result<()> {
+async fn lists_and_watches_match_a_model_after_random_writes_of_secrets() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let subject = Subject {
         plural: "secrets",

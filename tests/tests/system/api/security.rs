@@ -23,7 +23,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MARKER: &str = "Qz7Xk2Jw9Vb4Hy6Zq1Wj8Kx3";
 const CONTROL: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 
-/// Runs `xebec GROUP …` against the cluster, and returns its output.
+/// Runs the `xebec` binary with `arguments` and the cluster's kubeconfig, and returns its output.
 fn xebec(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(binary()?);
     let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
@@ -210,7 +210,7 @@ async fn allowed(client: &Client, method: &str, path: &str, body: Value) -> Resu
 }
 
 #[tokio::test]
-async fn anonymous_users_reach_only_public_paths_and_cluster_info_is_signed_for_token_discovery()
+async fn anonymous_users_can_read_only_public_paths_and_the_signed_cluster_info_config_map()
 -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let stranger = client(&cluster, json!({})).await?;

@@ -27,7 +27,7 @@ spec:
 "#;
 
 #[test]
-fn a_bound_claim_is_unused_while_no_pod_names_it() -> Result<()> {
+fn bound_claim_has_the_unused_condition_true_only_while_no_pod_refers_to_it() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let is_unused = |status: bool| {

@@ -145,7 +145,7 @@ fn secrets_in_the_journal_are_encrypted_hidden_and_can_be_purged() -> Result<()>
 }
 
 #[test]
-fn the_journal_keeps_its_limits_and_can_be_turned_off() -> Result<()> {
+fn journal_is_trimmed_to_its_maximum_size_and_age_and_can_be_turned_off() -> Result<()> {
     let network = Network::new()?;
     let flags = ["--disable-agent", "--history-max-size=1Mi"].map(str::to_owned);
     let mut master = Machine::start(network.host(11)?, "server", "m", &flags)?;

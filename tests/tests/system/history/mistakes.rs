@@ -120,7 +120,8 @@ fn create_stateful_set(kubectl: &Kubectl, name: &str) -> Result<()> {
 /// Checks that random scale-downs and deletions of StatefulSets are undone with their claims, while an operator labels the remaining
 /// StatefulSets.
 #[test]
-fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
+fn undo_reverts_random_scale_downs_and_deletions_of_stateful_sets_and_restores_their_claims()
+-> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
     let mut random = StdRng::seed_from_u64(seed);
     let cluster = Cluster::control_plane()?;
@@ -169,7 +170,7 @@ fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
 
 /// Checks that random mistakes are undone, and that the changes of other users are kept. `HISTORY_SEED` selects another random run.
 #[test]
-fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
+fn undo_reverts_random_changes_and_keeps_the_changes_of_other_users() -> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
     let mut random = StdRng::seed_from_u64(seed);
     let cluster = Cluster::control_plane()?;
@@ -361,8 +362,8 @@ fn undo_restores_a_claim_that_was_terminating_before_the_journal_began() -> Resu
 }
 
 #[test]
-fn undo_by_time_refuses_to_delete_volume_data_and_reverts_edits_to_a_recreated_object() -> Result<()>
-{
+fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volume_data()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let apply = |object: Value| kubectl.run_with("apply -f -", &object.to_string());
@@ -466,7 +467,7 @@ fn partial_undo_skips_a_terminating_claim_that_a_pod_uses_and_restores_the_rest(
 }
 
 #[test]
-fn a_prune_of_several_namespaces_and_cluster_wide_objects_is_undone_as_one() -> Result<()> {
+fn one_undo_restores_objects_deleted_from_several_namespaces_and_at_cluster_scope() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     for name in ["a", "b"] {

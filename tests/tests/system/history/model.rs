@@ -256,7 +256,8 @@ impl Model {
         }
     }
 
-    /// Compares the cluster's objects and journal with the model, and returns the ID of the step's first change.
+    /// Checks that the cluster's objects and its change journal match the test's model. Returns the ID of the first change that was added
+    /// to the journal since the previous call, or `null` if there is none.
     fn verify(&mut self, kubectl: &Kubectl) -> Result<Value> {
         until("the objects are the model's", || {
             let found = read_state(kubectl)?;

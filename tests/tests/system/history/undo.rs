@@ -132,7 +132,7 @@ fn undo_of_a_deletion_restores_everything_that_was_deleted_with_it() -> Result<(
 }
 
 #[test]
-fn undo_overwrites_no_newer_change_without_a_flag() -> Result<()> {
+fn undo_overwrites_a_newer_change_only_with_the_overwrite_flag() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     install(kubectl)?;

@@ -1,4 +1,4 @@
-//! The binary that `cargo install` builds runs a cluster.
+//! Tests that a binary built by `cargo install` can run a cluster with pods.
 
 use anyhow::Result;
 use tests::{Machine, Network, WEB, across_nodes, binary, ready_nodes};

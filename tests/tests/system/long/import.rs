@@ -1,4 +1,5 @@
-//! Tests that a running cluster of upstream's programs is imported, and that its node switches to Xebec.
+//! Tests that Xebec imports a running cluster that consists of upstream's Kubernetes binaries, and that the cluster's node then switches to
+//! Xebec.
 
 use anyhow::{Context, Result};
 use tests::{binary, cache, etcd_3_5, example_images, kubectls, python, run};

@@ -92,7 +92,8 @@ fn sweep(master: &mut Machine) -> Result<()> {
 }
 
 #[test]
-fn sole_master_serves_or_refuses_to_start_after_each_file_fault() -> Result<()> {
+fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_start() -> Result<()>
+{
     let network = Network::new()?;
     let mut master = prepare(&network, 10, "master", &[])?;
     start(&mut master)?;

@@ -35,7 +35,8 @@ touch "$1/up"
 exec sleep infinity
 "#;
 
-/// A simulated machine, on which the last started process keeps running.
+/// A simulated machine with its own mount and UTS namespaces, on which the manual's commands are run. It keeps one long-running command
+/// alive at a time, which is the one that was started last.
 struct Machine {
     started: Option<Process>,
     holder: Process,
@@ -116,9 +117,10 @@ fn install_commands(root: &Path) -> Result<()> {
     Ok(symlink(kubectl, bin.join("kubectl"))?)
 }
 
-/// Follows the manual's pages. It knows the real values of their placeholders, and which commands have been run.
+/// A simulated operator who runs the commands on the manual's pages. It holds the real values for the pages' placeholders, and the set of
+/// commands that have been run.
 struct Operator {
-    /// The placeholders in the pages, each with its value in this test.
+    /// The placeholders in the commands of the manual's pages, each with the value that this test substitutes for it.
     meant: Vec<(&'static str, String)>,
     run: BTreeSet<String>,
 }

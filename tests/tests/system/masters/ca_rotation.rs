@@ -110,7 +110,7 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// Checks that a node that has missed the whole rotation reports what to do, and that it rejoins with a new token.
+/// Checks that a node that was off during the whole CA rotation logs what the operator must do, and that it rejoins with a new token.
 fn comes_back(master: &Machine, kubectl: &Kubectl, node: &mut Machine) -> Result<()> {
     node.spawn()?;
     let waiting = node.process.take().context("running")?;

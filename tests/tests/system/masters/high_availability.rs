@@ -131,7 +131,7 @@ fn three_masters_survive_the_loss_of_any_one() -> Result<()> {
     removed_and_back(masters)
 }
 
-/// Checks that each rejected join reports its reason.
+/// Tries to join the master `first` from `host` with tokens that must be rejected, and checks that each attempt prints the reason.
 fn strangers(first: &Master, host: &Host) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let to = format!("--join=https://{}:6443", first.host.address);

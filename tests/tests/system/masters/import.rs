@@ -61,7 +61,7 @@ fn old_cluster() -> Result<(StoreProcess, Etcdctl)> {
 }
 
 #[test]
-fn import_moves_objects_and_credentials() -> Result<()> {
+fn imported_cluster_serves_the_old_objects_and_accepts_the_old_credentials() -> Result<()> {
     let (etcd, _) = old_cluster()?;
     let mut cluster = Cluster::control_plane()?;
     cluster.stop()?;

@@ -117,7 +117,8 @@ fn machines_can_join_through_an_address_that_is_not_in_the_masters_certificate()
     .map(drop)
 }
 
-/// Checks that a killed worker restarts without a token and without touching its containers, and that its certificates are the cluster's.
+/// Kills a worker's agent and restarts it without a join token. Checks that the worker serves requests again, and that its containers were
+/// not restarted. It also checks that the cluster has issued the worker's client and serving certificates.
 fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<()> {
     let requests = kubectl.run("get csr")?;
     contains(&requests, "kubernetes.io/kubelet-serving")?;

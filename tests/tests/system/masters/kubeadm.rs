@@ -87,7 +87,8 @@ impl Joining {
         self.directory.path().join(name)
     }
 
-    /// Returns the kubeconfig in `cluster-info` once it is signed with the token. No CA is trusted before that.
+    /// Waits until the ConfigMap `cluster-info` is signed with the bootstrap token, verifies the signature, and returns the kubeconfig in
+    /// it. No CA is trusted before that.
     fn discover(&self) -> Result<String> {
         let map = eventually("cluster-info is signed", WAIT_TIMEOUT, || {
             let map = self.get(&["--insecure"], INFO)?;
@@ -192,7 +193,8 @@ fn token_and_ca_key_hash_are_enough_for_a_kubeadm_join() -> Result<()> {
     little_else(&joining, &flags)
 }
 
-/// Checks the ConfigMaps from which kubeadm configures the kubelet. kubeadm continues without the one for kube-proxy.
+/// Checks that a joining kubeadm can read the ConfigMaps from which it configures the kubelet, and that they have the expected content.
+/// Reading the ConfigMap `kube-proxy` must be forbidden, which kubeadm tolerates.
 fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     let text = |name: &str, key: &str| -> Result<String> {
         let map = joining.get(flags, &format!("{SYSTEM_MAPS}/{name}"))?;

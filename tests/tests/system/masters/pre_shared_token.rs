@@ -1,4 +1,5 @@
-//! Tokens that are chosen beforehand: machines start in any order, and the token decrypts snapshots. Needs root.
+//! Tests clusters whose join token is chosen by the operator before the first start. The machines can then start in any order, and the
+//! token also decrypts snapshots. Needs root.
 
 use std::path::Path;
 use std::process::Command;

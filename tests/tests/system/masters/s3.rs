@@ -13,7 +13,8 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Starts SeaweedFS over HTTPS with the bucket `backups`. Its other ports are the defaults, which are free in a sandbox.
+/// Starts SeaweedFS as an S3 server that serves HTTPS on `port`, and creates the bucket `backups`. SeaweedFS's other listeners use their
+/// default ports, which are free in the test's sandbox.
 pub fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
     std::fs::write(
@@ -58,7 +59,8 @@ pub fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
     run(command.arg("--data-dir").arg(data_dir), "")
 }
 
-/// Restores the newest snapshot under another name, and runs it until it has saved snapshots of its own.
+/// Restores the newest snapshot from S3 as a copy of the cluster, whose master has another node name. Runs that master until it has saved
+/// snapshots of its own.
 fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()> {
     command(&format!("cluster restore latest --token {token}"), s3, data)?.ok()?;
     let own = format!(

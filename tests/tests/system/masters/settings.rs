@@ -110,7 +110,8 @@ fn neither_replacing_a_master_nor_a_restore_changes_a_cluster_setting() -> Resul
 }
 
 #[test]
-fn restored_copy_leaves_the_original_cluster_alone_until_it_is_promoted() -> Result<()> {
+fn restored_cluster_copy_does_not_disturb_the_original_cluster_until_the_copy_is_promoted()
+-> Result<()> {
     let network = Network::new()?;
     let mut original = prepare(&network, 11, "original", "")?;
     let [a, b, c, _] = original.host.address.octets();

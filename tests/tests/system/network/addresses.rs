@@ -47,7 +47,8 @@ fn has(machine: &Machine, address: Ipv4Addr) -> Result<bool> {
     Ok(shown.contains(&format!(" {address}/")))
 }
 
-/// Waits until a client is served again, and prints how long that took.
+/// Waits until `served`, a client's request, succeeds again after the fault named `fault`, and returns its result. It also prints how long
+/// that took.
 fn goes_on<T>(fault: &str, served: impl Fn() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     // Several tries at a time, since the pauses of `eventually` grow.
@@ -176,7 +177,8 @@ fn served_by(address: Ipv4Addr) -> Result<usize> {
 }
 
 #[test]
-fn client_keeps_being_served_at_a_pool_address_even_without_a_master() -> Result<()> {
+fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_running() -> Result<()>
+{
     let network = Network::new()?;
     let mut master = first_master(&network, |master| {
         vec![format!("--load-balancer-pool={0}-{0}", beside(master, 200))]
@@ -250,10 +252,12 @@ fn client_keeps_being_served_at_a_pool_address_even_without_a_master() -> Result
     moves_from("power-loss", third)
 }
 
-/// Checks that a pool address is still served while the agent is dead, and that `xebec halt` releases it. The test has only one node, so
-/// that no other node takes over the address if a busy machine delays the standby process.
+/// Checks that an address of the load balancer pool is still served while the agent is dead, and that `xebec halt` releases it. A standby
+/// process keeps the address on the node when the agent dies. The test has only one node, so that no other node takes over the address if a
+/// busy machine delays that process.
 #[test]
-fn pool_address_is_served_while_the_agent_is_dead_and_released_by_xebec_halt() -> Result<()> {
+fn load_balancer_pool_address_is_served_after_an_agent_crash_until_xebec_halt_releases_it()
+-> Result<()> {
     let network = Network::new()?;
     let address = network.address(200);
     let pool = [format!("--load-balancer-pool={address}-{address}")];

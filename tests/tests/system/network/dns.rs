@@ -1,4 +1,5 @@
-//! Tests that the cluster DNS follows `coredns-custom` and `--resolv-conf`, and yields to a `kube-dns` Service with a selector. Needs root.
+//! Tests that the built-in cluster DNS applies the ConfigMap `coredns-custom` and the flag `--resolv-conf`, and that it leaves DNS queries
+//! to the pods of a `kube-dns` Service that has a selector. Needs root.
 
 use std::time::Duration;
 

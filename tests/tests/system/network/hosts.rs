@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 const SINK: &str = r#"
@@ -45,7 +45,8 @@ const UNDO: &str = "nft add table inet host; nft delete table inet host; ip link
     for chain in INPUT FORWARD; do iptables -P $chain ACCEPT; iptables -F $chain; done";
 
 /// The network setups on which pods must work. Each row has a name, the packet filter rules of the network switch between the two hosts,
-/// and a script that runs on both hosts. Plain routes work in all rows above the one for the stateful firewall.
+/// and a script that runs on both hosts. In the setups that are listed before "a stateful firewall", pod traffic can be routed directly,
+/// without a tunnel.
 const WORKING: [(&str, &str, &str); 6] = [
 ("a plain LAN", "", ""),
 ("Docker's firewall", "", "iptables -P FORWARD DROP"),
@@ -57,8 +58,8 @@ const WORKING: [(&str, &str, &str); 6] = [
 ("a cloud's subnet with a silent MTU of 1400", "ip saddr 10.42.0.0/16 drop; udp dport 8472 ip length 1401-1500 drop;", ""),
 ];
 
-/// Network setups that break pod traffic. Each has the message that a health check must report, the filter rules of the switch between the
-/// hosts, and a script that runs on both hosts.
+/// Network setups that break pod traffic. Each has three parts: the message that a health check must report, the packet filter rules for
+/// the simulated network switch that connects the two hosts, and a script that runs on both hosts.
 const NAMED: [(&str, &str, &str); 4] = [
     (
         "the chain `inet host c` drops forwarded packets",

@@ -12,7 +12,7 @@ use tests::{
     Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run,
 };
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const ALL_OFF: [&str; 4] = [
     "--network-backend=none",
@@ -87,7 +87,8 @@ fn sh(host: &Host, script: &str) -> Result<String> {
     run(host.command("sh").args(["-c", script]), "")?.ok()
 }
 
-/// Installs the CNI plugins and their configuration as a provider's DaemonSet does. The sandbox has both directories to itself.
+/// Installs the CNI plugins and their configuration, as the DaemonSet of a network provider does. The test's sandbox has its own `/opt/cni`
+/// and `/etc/cni`, so the host is not affected.
 fn install_cni() -> Result<()> {
     let mut installed = ["/usr/lib/cni", "/usr/libexec/cni"].into_iter();
     let plugins = installed.find(|dir| Path::new(dir).is_dir());

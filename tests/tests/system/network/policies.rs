@@ -220,7 +220,7 @@ fn the_command_explains(kubectl: &Kubectl, db: &str) -> Result<()> {
 }
 
 #[test]
-fn policy_stream_sends_pods_without_specs_only_to_nodes_and_only_while_a_policy_exists()
+fn network_policy_stream_is_only_for_nodes_omits_pod_specs_and_is_empty_without_policies()
 -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;

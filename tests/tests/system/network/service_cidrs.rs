@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, WEB, contains, eventually, ready_nodes, run};
 
-/// The timeout for one step on a busy machine.
+/// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const FURTHER: &str = "
 apiVersion: networking.k8s.io/v1

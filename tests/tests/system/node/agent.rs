@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
 use tests::{Cluster, Kubectl, contains, eventually, free_port, run};
 
-/// The timeout for one step on a busy machine.
+/// The timeout of each wait in these tests. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The name of a network namespace that does not belong to Xebec.
 const OTHER: &str = "xebec-test-other";
@@ -76,7 +76,7 @@ fn pod_whose_teardown_fails_reports_it_and_is_eventually_removed() -> Result<()>
     Ok(())
 }
 
-/// The manifest of pods with unusual demands. All but one set their node name themselves, which bypasses the scheduler.
+/// The manifest of test pods with unusual requirements on their node. All but one set `nodeName` themselves, which bypasses the scheduler.
 const DEMANDING: &str = r#"
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass

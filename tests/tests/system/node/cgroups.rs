@@ -63,7 +63,8 @@ fn cpus_of(kubectl: &Kubectl, pod: &str) -> Result<Vec<u32>> {
 }
 
 #[test]
-fn pods_cgroup_is_limited_to_unreserved_resources_and_removed_limits_are_restored() -> Result<()> {
+fn kubepods_cgroup_is_limited_to_unreserved_memory_and_altered_cgroup_limits_are_restored()
+-> Result<()> {
     let mut cluster = Cluster::with_node_and(&[
         "--system-reserved=memory=100Mi",
         "--kube-reserved=memory=200Mi",

@@ -86,7 +86,7 @@ impl Node {
         })
     }
 
-    /// Waits until a JSONPath of objects has this value.
+    /// Waits until `kubectl get` of `objects`, with the JSONPath `path` as its output format, prints `expect`.
     fn shows(&self, objects: &str, path: &str, expect: &str) -> Result<()> {
         self.until(&format!("{objects} {path}"), || {
             let mut command = self.kubectl.command(&format!("get {objects}"));

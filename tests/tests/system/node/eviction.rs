@@ -44,8 +44,7 @@ fn has_status(kubectl: &Kubectl, pod: &str, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn pod_is_evicted_over_its_own_limits_to_admit_a_critical_pod_and_under_memory_pressure()
--> Result<()> {
+fn exceeded_limits_a_critical_pod_and_memory_pressure_each_cause_a_pod_eviction() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

@@ -9,7 +9,7 @@ use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The directory to which the test application writes. The sandbox has a `/var/log` of its own.
+/// The directory to which the test application writes. The test's sandbox has its own `/var/log`, so the host's is not touched.
 const OUT: &str = "/var/log/site";
 
 /// Waits until the test application writes a new report. The report must show that the application can read its API objects (including
@@ -35,7 +35,8 @@ fn application_has_started(times: u64) -> Result<()> {
     })
 }
 
-/// Waits for the checkpoints of the network, which are written later than the pods' objects.
+/// Waits until the node has saved its Services and NetworkPolicies on disk for an offline start. It writes these files later than those of
+/// the pods' API objects.
 fn network_is_stored(node: &Machine) -> Result<()> {
     eventually("the network is stored", TIMEOUT, || {
         let read = |file| std::fs::read_to_string(node.data_dir().join("agent/network").join(file));
@@ -170,7 +171,7 @@ fn a_masters_pods_start_after_a_reboot_without_a_quorum() -> Result<()> {
 }
 
 #[test]
-fn a_node_cannot_both_start_offline_and_fence_itself() -> Result<()> {
+fn agent_rejects_the_flag_offline_start_together_with_the_flag_self_fence() -> Result<()> {
     let mut agent = Command::new(binary()?);
     agent.args([
         "agent",

@@ -41,7 +41,8 @@ fn workload(kind: &str, name: &str, beats: &Path) -> Value {
     object
 }
 
-/// Returns the nodes that wrote to the workload's file, in order, with consecutive repeats collapsed.
+/// Returns the names of the nodes on which the workload `name` has run, in order. Its pods keep appending their node's name to the file
+/// `name` in the folder `beats`. Consecutive repeats of a name are returned once.
 fn order(beats: &Path, name: &str) -> Result<Vec<String>> {
     let printed = std::fs::read_to_string(beats.join(name))?;
     let mut nodes: Vec<String> = printed.lines().map(str::to_owned).collect();

@@ -66,7 +66,8 @@ fn inherits_nothing_from_the_agent(status: &str) -> Result<()> {
 }
 
 #[test]
-fn node_settings_take_effect_and_volumes_are_still_found_after_a_change() -> Result<()> {
+fn node_settings_take_effect_and_volumes_keep_their_data_when_the_storage_path_changes()
+-> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (file, disk) = (scratch.path().join("k.yaml"), scratch.path().join("disk"));
     std::fs::write(&file, KUBELET_CONFIG)?;

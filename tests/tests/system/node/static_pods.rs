@@ -75,7 +75,7 @@ impl Node {
     }
 }
 
-/// Waits for a mirror pod that is Ready, whose uid is not `former` and whose log is that of `version`. Returns its uid.
+/// Waits until the mirror pod is Ready, has a UID other than `former`, and has a log that contains `version`. Returns its UID.
 fn mirror(kubectl: &Kubectl, former: &str, version: &str) -> Result<String> {
     eventually("the mirror pod is Ready", TIMEOUT, || {
         let fields = "{.metadata.uid},{.status.phase},{.status.containerStatuses[0].ready}";
@@ -88,7 +88,8 @@ fn mirror(kubectl: &Kubectl, former: &str, version: &str) -> Result<String> {
 }
 
 #[test]
-fn a_static_pod_follows_its_file_with_and_without_a_master() -> Result<()> {
+fn static_pod_is_updated_and_removed_with_its_manifest_whether_or_not_a_master_runs() -> Result<()>
+{
     let network = Network::new()?;
     let host = network.host(10)?;
     let server = format!("--server=https://{}:6443", host.address);

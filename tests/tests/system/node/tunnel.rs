@@ -129,7 +129,8 @@ fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
     contains(&response, "on worker")
 }
 
-/// Checks that the proxy does not connect to a node port that no pod declares, and that a node's credentials give no access to pods.
+/// Checks that the API server's node proxy does not connect to a port of the node that no pod declares, and that a node's credentials give
+/// no access to pods.
 fn only_what_runs_there(kubectl: &Kubectl, worker: &Machine) -> Result<()> {
     let refused = kubectl.fail("get --raw /api/v1/nodes/worker:8090/proxy/", "")?;
     contains(&refused, "belongs to no pod of the node")?;

@@ -169,7 +169,8 @@ fn an_agent_waits_for_its_master() -> Result<()> {
     follows_its_address(&cluster, &mut agent)
 }
 
-/// Checks that an agent copes with a network that comes up late, and later has another address.
+/// Checks that an agent waits for the network if its machine has no IP address at the start. Also checks that the Node and its serving
+/// certificate follow when the machine's address later changes.
 fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     agent.kill()?;
     agent

@@ -192,7 +192,7 @@ fn alarm_that_version_0_2_raised_on_a_full_disk_is_cleared() -> Result<()> {
 }
 
 #[test]
-fn the_last_release_is_upgraded_on_a_full_disk_and_rolled_back() -> Result<()> {
+fn the_previous_release_can_be_upgraded_and_rolled_back_while_the_disk_is_full() -> Result<()> {
     upgrade_on_a_full_disk(RELEASES[RELEASES.len() - 1])
 }
 

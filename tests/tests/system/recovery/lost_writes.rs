@@ -8,8 +8,8 @@ use tests::{Machine, Network, contains, eventually, run, token, xebec};
 
 use super::restore::{WAIT_TIMEOUT, master, on, start, write};
 
-/// Starts three masters and causes faults after which only the first still has the ConfigMap and the Secret `lost`. That master starts
-/// after the others have elected a leader.
+/// Starts three masters, and causes faults after which only the first master still has the ConfigMap and the Secret that are named `lost`.
+/// The first master is restarted only after the other two have elected a leader.
 fn lose_writes(network: &Network) -> Result<[Machine; 3]> {
     let mut holder = master(network.host(11)?, "master-1", &[])?;
     let secret = token(&holder.kubeconfig(), &["create", "--role=server"])?;

@@ -205,7 +205,8 @@ fn wrong_clock(clock: &Preload, days: i64) -> Result<Vec<(String, String)>> {
 
 /// Checks that the master's certificates are valid after every jump of its clock. kubectl keeps the correct time throughout.
 #[test]
-fn certificates_are_valid_after_every_clock_jump() -> Result<()> {
+fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_direction()
+-> Result<()> {
     let network = Network::new()?;
     for (number, at_first_start) in [(11, -800), (12, 800)] {
         let directory = tempfile::tempdir()?;
@@ -292,7 +293,7 @@ fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()
 }
 
 #[test]
-fn a_master_starts_while_a_webhook_for_everything_is_down() -> Result<()> {
+fn a_master_starts_while_a_webhook_that_matches_all_resources_is_down() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let webhook = "
 apiVersion: admissionregistration.k8s.io/v1

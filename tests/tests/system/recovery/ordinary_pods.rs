@@ -1,4 +1,5 @@
-//! Tests pods as Helm charts write them. A node must start each, or reject it with Kubernetes' own message. One node runs them all at once.
+//! Tests pods with the kinds of specs that Helm charts typically contain. The node must either start each pod, or reject it with the same
+//! message as upstream Kubernetes. All pods run on one node at the same time.
 
 use std::time::Duration;
 

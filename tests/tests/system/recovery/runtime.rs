@@ -10,8 +10,8 @@ use tests::{Kubectl, Machine, Network, binary, eventually, ready_nodes, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A test machine that runs a master with a node. A copy of containerd comes first in its `PATH`, and it reads environment variables from
-/// the file `env` in the same directory as that copy.
+/// A test machine that runs a master with a node. A directory with a copy of containerd comes first in the master's `PATH`. At each start,
+/// the master gets additional environment variables from the file `env` in that directory.
 struct Node {
     machine: Machine,
     kubectl: Kubectl,

@@ -189,7 +189,7 @@ impl Drop for Clients {
 }
 
 #[test]
-fn client_failure_is_attributed_to_the_servers_it_used_but_data_loss_to_nothing() {
+fn client_errors_are_attributed_to_the_servers_used_and_data_loss_to_no_interruption() {
     let mut record = Record::new("client", &[Part::Network]);
     let on = |name: &str| Ok(Response::ServedOn(name.to_owned()));
     let (failed, lost) = (anyhow::anyhow!("reset"), Response::Lost("a row".to_owned()));

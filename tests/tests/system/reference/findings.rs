@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 /// A part of the reference cluster that a step can interrupt, and that a client, a pod or a node depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The machine with this name, including its containers. A restart of its `xebec` process does not count as interrupting it.
+    /// The machine with this name, including its containers, as something that a test step can interrupt. A step that only restarts the
+    /// machine's `xebec` process does not interrupt the machine.
     Machine(String),
     Namespace(String),
     /// The API connections that clients have to the masters' virtual IP.
@@ -36,8 +37,9 @@ pub struct Incident {
     pub depends_on: Vec<Part>,
 }
 
-/// Returns one report line for each subject that had incidents which none of the `interrupted` parts explains. The line shows the first
-/// such incident.
+/// Returns report lines for the incidents that the test did not provoke. An incident is a disruption that a user would have noticed, and it
+/// counts as provoked if it depends on one of the `interrupted` parts of the system. There is one line for each `subject` of such
+/// incidents, and it shows the first of them.
 pub fn unexplained(incidents: &[Incident], interrupted: &[Part]) -> Vec<String> {
     let mut subjects = BTreeMap::<&str, Vec<&str>>::new();
     for incident in incidents {
@@ -67,7 +69,7 @@ pub fn errors<'a>(log: &'a str, version: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn test_step_explains_only_incidents_that_depend_on_the_parts_it_interrupts() {
+fn incident_is_excused_only_if_the_test_step_interrupts_a_part_that_it_depends_on() {
     let incident = |subject: &str, what: &str, depends_on: &[Part]| Incident {
         subject: subject.to_owned(),
         what: what.to_owned(),

@@ -1,4 +1,5 @@
-//! Argo CD deploys a shop from a git repository beside the cluster, and Traefik serves it.
+//! The GitOps part of the reference cluster test. Argo CD deploys a sample web shop from a git repository that is served outside the
+//! cluster, and Traefik serves the shop.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

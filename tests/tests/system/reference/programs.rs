@@ -1,4 +1,5 @@
-//! The programs of the reference cluster: their images, their installation, and the check that each still does its job.
+//! The real applications that run in the reference cluster test: their images, their installation, and the check that each of them still
+//! works.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,7 +72,8 @@ pub fn images(machine: &str, settings: &Settings) -> Result<Vec<PathBuf>> {
     Ok(own.chain(further(settings, "tar")?).collect())
 }
 
-/// Returns the files of the additional programs that have this `extension`, sorted by name.
+/// Returns the files with this `extension` in the optional folder `settings.further_programs`, sorted by name. That folder holds the image
+/// archives and manifests of additional programs to run in the test cluster.
 fn further(settings: &Settings, extension: &str) -> Result<Vec<PathBuf>> {
     let Some(folder) = &settings.further_programs else {
         return Ok(Vec::new());

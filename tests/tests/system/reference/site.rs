@@ -39,7 +39,7 @@ pub struct Site {
     pub kubectl: Kubectl,
     /// The version of the binary under test.
     version: String,
-    /// The number of errors in each machine's log that were reported.
+    /// The number of error lines in each machine's log that the test has already reported as incidents, keyed by machine name.
     reported_errors: BTreeMap<&'static str, usize>,
     pub directory: tempfile::TempDir,
     pub network: Network,
@@ -171,7 +171,7 @@ impl Site {
         Ok(incidents)
     }
 
-    /// Leaves the machines' logs, the pods and the Events in `reference` below the target directory.
+    /// Saves the machines' logs, and a listing of all pods and Events, in the folder `reference` of Cargo's target directory.
     fn keep_logs(&self) -> Result<()> {
         let binary = binary()?;
         let target = binary.ancestors().nth(2).context("target/PROFILE/xebec")?;

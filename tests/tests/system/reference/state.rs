@@ -1,4 +1,5 @@
-//! Snapshots of the nodes and pods of a settled cluster, and the incidents that the difference between two snapshots reveals.
+//! Records the state of the nodes and pods of a cluster in which everything is ready. Comparing two such records reveals the disruptions
+//! that users would have noticed in between, such as restarted containers.
 
 use std::collections::BTreeMap;
 

@@ -45,8 +45,8 @@ pub fn upgrades() -> Vec<Step> {
     ]
 }
 
-/// Returns the test steps, other than the upgrades, that run only once. They run after the upgrades, because Xebec 0.4 works neither with
-/// the firewall enabled nor with a node that is filled with pods.
+/// Returns the test steps that run only once, except for the Xebec upgrades. These steps run after the upgrades, because Xebec 0.4 works
+/// neither with the firewall enabled nor with a node that is filled with pods.
 pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.
@@ -62,7 +62,8 @@ pub fn opening() -> Vec<Step> {
     ]
 }
 
-/// Returns the steps that are repeated in every round of the run.
+/// Returns the disruptive test steps, such as restarts and power losses, that the reference cluster goes through in every round of the
+/// test.
 pub fn round() -> Vec<Step> {
     let database = [Part::namespace(DATABASE_NAMESPACE)];
     let mut steps = vec![

@@ -1,4 +1,5 @@
-//! The harbor operator, installed as users would: by a Helm chart that is installed, upgraded, rolled back and removed.
+//! Tests the sample operator for the custom resource `Harbor`. As a user would, the test installs it with a Helm chart, and then upgrades,
+//! rolls back and removes the release.
 
 use std::process::Command;
 
@@ -61,7 +62,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     )
 }
 
-/// Checks that the release can be upgraded, rolled back and removed.
+/// Checks that the test chart's Helm release can be upgraded, rolled back and uninstalled.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let more = ["--reuse-values", "--set", "most=20", "--wait"];
     release(

@@ -6,7 +6,8 @@ mod rust;
 use anyhow::{Context, Result, ensure};
 use tests::{Program, StoreProcess, contains, run};
 
-/// Runs a Python script of this folder with the installed `clients`, and checks that its output ends with `last`.
+/// Runs a Python script from the folder `clients` against a new store, and checks that its output contains `last`. The parameter `clients`
+/// names the installed Python client library that the script may import, such as `etcd3`.
 fn python(clients: &str, script: &str, last: &str) -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
     let script = format!("tests/tests/system/store/clients/{script}");

@@ -9,7 +9,8 @@ use tests::{StoreCluster, eventually};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn three_members_survive_the_loss_of_any_one_and_membership_changes() -> Result<()> {
+fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_changes() -> Result<()>
+{
     let mut cluster = StoreCluster::found(&[])?;
     for at in 0..3 {
         cluster.etcdctl(&[at], &format!("put k{at} v{at}"))?;

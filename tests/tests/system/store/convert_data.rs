@@ -8,7 +8,7 @@ use tests::{StoreCluster, contains, convert_data, ensure_root_in_sandbox, output
 const NOBODY: &str = "65534";
 
 #[test]
-fn conversion_by_root_leaves_all_files_to_their_owner() -> Result<()> {
+fn converting_the_data_directory_as_root_does_not_change_the_owner_of_its_files() -> Result<()> {
     ensure_root_in_sandbox()?;
     let mut cluster = StoreCluster::found(&[])?;
     cluster.kill(0)?;

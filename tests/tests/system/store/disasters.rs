@@ -72,7 +72,8 @@ fn raise_corrupt(cluster: &StoreCluster, at: usize, id: &str) -> Result<()> {
     contains(&run(&mut curl, "")?.ok()?, "CORRUPT")
 }
 
-/// Checks that after two of three members are lost, the third continues alone, and its later starts need no flag.
+/// Checks that after two of three members are lost, the third continues alone when it is started with `--force-new-cluster`. Its later
+/// starts work with or without that flag.
 fn leave_the_lost(cluster: &mut StoreCluster) -> Result<()> {
     cluster.etcdctl(&[1], "put kept until")?;
     // What it has not heard of cannot be kept.

@@ -60,7 +60,8 @@ struct Compared {
     different: Vec<(Program, String)>,
 }
 
-/// Runs one case on every store.
+/// Runs one test case on `xebec store` and on each etcd in `stores`. Returns Xebec's trace of the case, and the first difference from it
+/// for each etcd whose trace differs.
 async fn compare(case: &Case, stores: &[StoreProcess]) -> Result<Compared> {
     let run = async |store: &StoreProcess| {
         let traced = trace(case, store.port()).await;
@@ -76,7 +77,8 @@ async fn compare(case: &Case, stores: &[StoreProcess]) -> Result<Compared> {
     Ok(Compared { ours, different })
 }
 
-/// Returns the findings to report for a case that has run on all stores.
+/// Returns the problems to report for a test case that has run against `xebec store` and each version of etcd. These include a difference
+/// from etcd that is not listed as known, and a listed difference that no longer occurs.
 fn compare_case(
     case: &str,
     compared: &Compared,

@@ -12,7 +12,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Start = fn(Program, &[&str]) -> Result<StoreProcess>;
 
-/// Runs a test with each etcdctl, each on its own store: once with one member, and once on a follower of three members.
+/// Runs `test` twice with each version of etcdctl, each time on a new store: once against a single member, and once against a follower in a
+/// cluster of three members.
 fn each(test: impl Fn(&StoreProcess, &Etcdctl) -> Result<()>) -> Result<()> {
     each_of(&[StoreProcess::start, StoreProcess::start_follower], test)
 }
@@ -219,7 +220,7 @@ fn etcdctl_lock_and_elect_commands_work() -> Result<()> {
 }
 
 #[test]
-fn etcdctl_reports_the_member_and_its_cluster() -> Result<()> {
+fn etcdctl_lists_adds_updates_and_removes_members() -> Result<()> {
     each_of(&[StoreProcess::start], |_, ctl| {
         let listed = ctl.ok("member list")?;
         let member = listed.split(", ").next().context("an id")?.to_owned();

@@ -92,7 +92,7 @@ fn token_is_shared(from: u16, to: u16) -> Result<()> {
     })
 }
 
-/// Saves a snapshot as root, and checks the store that is restored from it.
+/// Saves a snapshot as the etcd user `root`, restores a store from it, and checks that the restored store still enforces authentication.
 fn restores(ctl: &Etcdctl, folder: &Path) -> Result<()> {
     let (file, data) = (folder.join("saved"), folder.join("restored"));
     says(

@@ -21,7 +21,8 @@ const WEB: &str = "---
 ";
 /// A script that prints the machine's state that must not change while a test node runs.
 const UNTOUCHED: &str = "ls /sys/class/net /var/lib /var/log; ip route; nft list ruleset; cat /proc/mounts /proc/sys/net/ipv4/ip_forward";
-/// A script that prints the machine's state that must be restored once the test node has stopped.
+/// A script that lists the machine's cgroups and the test's loop devices. Once the test node has stopped, it must print the same as before
+/// the node started.
 const RESTORED: &str = "find /sys/fs/cgroup -type d | sort; losetup --list | grep $TMPDIR/; true";
 
 fn sh(script: &str) -> Result<String> {

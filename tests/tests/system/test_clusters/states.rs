@@ -39,7 +39,8 @@ const WEBHOOK: &str = "---
 pub(super) const HOST: &str = "198.19.255.2";
 
 #[test]
-fn a_saved_state_starts_again_and_a_damaged_one_is_refused() -> Result<()> {
+fn test_cluster_starts_again_from_its_saved_state_file_and_a_damaged_file_is_rejected() -> Result<()>
+{
     let home = Home::new()?;
     fs::write(home.path("state"), FORMAT_1)?;
     let first = home.start("--from state --save state --simulated-nodes 1")?;

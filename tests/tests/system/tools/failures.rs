@@ -45,7 +45,7 @@ const FAILURES: [(&str, &str, &str); 29] = [
 ];
 
 #[test]
-fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
+fn failing_commands_print_the_cause_and_how_to_fix_it() -> Result<()> {
     let (cluster, station) = (Cluster::control_plane()?, Workstation::new()?);
     let kubectl = cluster.kubectl()?;
     let mut config: Value = serde_json::from_str(&kubectl.run("config view --raw -o json")?)?;

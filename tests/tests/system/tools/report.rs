@@ -22,7 +22,8 @@ etcd-s3-secret-key: bison with bison spaces
 etcd-s3-session-token: bison-session
 etcd-s3-proxy: http://user:bison-proxy@127.0.0.1:1
 ";
-/// Log lines that version 0.3 and an S3 server have left behind.
+/// A sample log whose lines contain secrets, as Xebec 0.3 logged them, including an S3 server's error message. The test checks that the
+/// report does not reveal them.
 const OLD_LOG: &str = r#"
 hook failed error=command 'mysql -uroot -pbison-old' exited with 1: bison-old
 spec.template: Invalid value: {"env":[{"name":"A","value":"bison-old"}]}: field is immutable

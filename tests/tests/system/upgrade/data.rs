@@ -47,7 +47,7 @@ fn master_data_written_by_version_0_1_opens_with_all_objects_and_keeps_working()
 }
 
 #[test]
-fn master_data_and_snapshot_of_0_2_open_completely_and_keep_working() -> Result<()> {
+fn data_directory_and_snapshot_written_by_xebec_0_2_can_still_be_opened_and_used() -> Result<()> {
     opens_with_its_snapshot("e5104f9", |_| Ok(()))
 }
 
@@ -90,7 +90,8 @@ fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()
     Ok(())
 }
 
-/// Checks that the release's objects keep their identity and everything that users wrote into them.
+/// Checks that the objects that were created under the earlier Xebec release `release` still exist, with the same UIDs and with everything
+/// that users wrote into them.
 fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
     let objects = unpacked(&format!("{release}/objects.json.xz"))?;
     let before: Vec<Value> = serde_json::from_slice(&objects)?;
@@ -167,7 +168,8 @@ fn a_crd_is_established(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the objects that the old version never finished deleting or never filled in are now processed.
+/// Checks that operations that never completed under the old version of Xebec complete after the upgrade: a service account's token Secret
+/// gets its token, and a claim and a namespace can be deleted.
 fn what_hung_goes_on(kubectl: &Kubectl) -> Result<()> {
     eventually("the token Secret is filled", WAIT_TIMEOUT, || {
         let token = kubectl.run("get secret lasting-token -n shop -o jsonpath={.data.token}")?;

@@ -1,6 +1,7 @@
-//! Tests that nodes of the last release keep working while their cluster is upgraded, one node before the master and one after it, and that
-//! stopped nodes of every release start with this version. Needs root, and the released binaries beside the project; without them there is
-//! nothing to test.
+//! Tests that nodes of the last release keep working while their cluster is upgraded. One node is upgraded before the master, and one after
+//! it. Also tests that stopped nodes of every release start with this version.
+//!
+//! The tests need root, and the binaries of the releases next to the project's directory. Without those binaries they test nothing.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -115,7 +116,8 @@ fn goes_on(kubectl: &Kubectl, before: &str) -> Result<()> {
     Ok(())
 }
 
-/// A StatefulSet with claims, and a pod whose claim is for a volume that an administrator has made.
+/// The manifests of pods that wait for their volumes: a StatefulSet with volume claim templates, and a pod whose claim is for a
+/// PersistentVolume that an administrator has created.
 const WAITING: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet

@@ -25,7 +25,8 @@ pub(super) struct Cluster {
 
 type Fault = fn(&mut Cluster) -> Result<()>;
 
-/// The faults that the test applies, in order. The cluster is complete again after each.
+/// The faults that the test applies, in order, each with its description. After each fault, the test waits until every database server has
+/// all its rows again.
 const FAULTS: [(&str, Fault); 5] = [
     ("a server is killed", kill_a_server),
     ("the leading master is killed", kill_the_leader),
@@ -144,7 +145,7 @@ fn looks_as_anywhere(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Kills everything in a server's container with SIGKILL. The container then restarts in the same pod.
+/// Kills all processes in the container of one database server with SIGKILL. The container then restarts in the same pod.
 fn kill_a_server(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let uid = field(kubectl, SERVERS[0], ".metadata.uid")?;

@@ -50,7 +50,8 @@ spec:
 "#;
 
 #[test]
-fn node_has_the_volume_modes_paths_and_other_details_that_programs_rely_on() -> Result<()> {
+fn volume_permissions_kubelet_paths_and_image_imports_work_as_other_programs_expect() -> Result<()>
+{
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let shows = |command: &str, expected: &str| {

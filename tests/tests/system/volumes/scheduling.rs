@@ -51,7 +51,8 @@ fn get(kubectl: &Kubectl, what: &str) -> Result<Value> {
     )?)
 }
 
-/// Creates a pod with a claim of its own. It does not matter that no agent runs the nodes.
+/// Creates a pod with a PersistentVolumeClaim of its own. The pod tolerates not-ready and unreachable nodes, so it can be scheduled
+/// although the test's nodes have no agent.
 fn pod_with_claim(kubectl: &Kubectl, name: &str, class: &str) -> Result<()> {
     let taints = [
         "node.kubernetes.io/not-ready",

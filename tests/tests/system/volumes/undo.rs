@@ -103,7 +103,8 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
     answers("select sum(id) from orders", "500500")
 }
 
-/// The test's claims, each with its StorageClass, what the undo plan says about it, and whether its file is restored.
+/// The PersistentVolumeClaims of the test. Each entry holds the claim's name, its StorageClass, the text in which the undo plan describes
+/// the claim's data, and whether the undo restores the file in the claim's volume.
 const CLAIMS: [(&str, &str, &str, bool); 4] = [
     ("grown", "local-path", "is kept on node node-1", true),
     ("archive", "retain", "is retained in", true),

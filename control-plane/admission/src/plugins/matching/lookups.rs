@@ -54,7 +54,8 @@ impl<'a> Lookups<'a> {
         self.namespace.get_or_try_init(find).await
     }
 
-    /// Returns the Namespace object that expressions may read, or `None` for cluster-scoped objects, including namespaces.
+    /// Returns the Namespace object of the request's namespace, which CEL expressions can read. Returns `None` if the request is for a
+    /// cluster-scoped object, including a Namespace itself.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Table tests of matching: each gives a write, and the resource mapping under which it must match.
+//! Table-driven tests of how admission rules match requests. Each case gives a write request, and the group, version, resource and kind as
+//! which it must match.
 
 use std::sync::Arc;
 
@@ -175,7 +176,7 @@ async fn rule_for_one_version_matches_equivalent_versions() {
 }
 
 #[tokio::test]
-async fn labels_select_objects_and_namespaces() {
+async fn object_and_namespace_selectors_decide_which_writes_match() {
     let rules = json!([rule("* */*/*")]);
     let with = |field: &str, key: &str, value: &str| json!({"rules": rules, field: {"matchLabels": {key: value}}});
     let writes = ["CREATE /v1/pods a/p", "DELETE /v1/pods a/p"];

@@ -1,4 +1,5 @@
-//! PodSecurityConfiguration: the policies of namespaces without labels, and what is exempt from all policies.
+//! The PodSecurityConfiguration. It sets the default Pod Security policies for namespaces that have no Pod Security labels, and lists the
+//! exemptions from all policies.
 
 use std::collections::BTreeMap;
 

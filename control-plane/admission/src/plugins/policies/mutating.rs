@@ -127,7 +127,8 @@ pub(super) async fn run(
     failures.conclude(write)
 }
 
-/// Returns the id by which reinvocation tracks this invocation.
+/// Returns the id of one evaluation of a mutating policy, which consists of the names of the policy, the binding and the parameter object.
+/// Admission uses the id to remember which evaluations to repeat in the reinvocation round.
 fn id(invocation: &Invocation<'_>) -> String {
     let params = invocation.params.as_deref();
     let (namespace, name) = params.map_or(("", ""), |p| (p.namespace(), p.name()));

@@ -34,7 +34,7 @@ struct Failure {
     index: usize,
     message: String,
     reason: String,
-    /// The error type, as the label of the metrics.
+    /// The value of the `error_type` label under which this failure is counted in the metrics.
     error_type: &'static str,
 }
 

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_that_have_ended_or_were_resized_cause_a_recount() {
+    fn quota_usage_is_recounted_when_a_pod_has_ended_or_was_resized() {
         for (generation, phase, expected) in [
             (1, "Running", None),
             (1, "Succeeded", Some("ns")),

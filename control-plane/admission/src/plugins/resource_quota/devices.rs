@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn extended_resources_charged_to_a_pod_are_deducted_from_only_one_claim() {
+    fn extended_resources_already_charged_to_a_pod_are_exempt_from_quota_in_only_one_claim() {
         let objects = Objects::default();
         let class =
             json!({"metadata": {"name": "a"}, "spec": {"extendedResourceName": "example.com/gpu"}});

@@ -84,7 +84,8 @@ async fn writes_are_charged_to_the_quota_and_rejected_beyond_it() {
     );
 }
 
-/// A status update must be counted, because a resizer allocates capacity before the claim has it.
+/// Checks that quota also applies to status updates of a claim, because a resizer records the requested capacity in
+/// `status.allocatedResources` before the volume has grown.
 #[test]
 fn claim_status_updates_by_a_resizer_are_checked_against_quota() {
     let handles = |field: &str, value: Value| {

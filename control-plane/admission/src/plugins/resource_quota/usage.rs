@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use super::devices;
 
-/// The resources whose objects are also counted under their plain name, without `count/`.
+/// The resources whose object count a ResourceQuota can also limit under the plain resource name, such as `pods`, in addition to
+/// `count/pods`.
 const PLAIN_NAMES: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",

@@ -45,7 +45,7 @@ impl Cluster {
 }
 
 #[test]
-fn every_admission_plugin_is_on_by_default_off_by_default_or_always_on() {
+fn every_admission_plugin_is_listed_as_on_by_default_or_off_by_default_or_always_on() {
     let context = admission_context(&Arc::default());
     let mut names = PLUGINS.map(|row| row(&context).name()).to_vec();
     let own = [
@@ -62,7 +62,7 @@ fn every_admission_plugin_is_on_by_default_off_by_default_or_always_on() {
 }
 
 #[tokio::test]
-async fn optional_plugins_without_configuration_mutate_and_reject_as_expected() {
+async fn each_optional_admission_plugin_that_needs_no_configuration_enforces_its_rule() {
     let image = |image: &str| {
         pod(json!({"initContainers": [{"image": image, "imagePullPolicy": "Never"}]}))
     };

@@ -45,12 +45,12 @@ impl Dispatcher {
         Self { step }
     }
 
-    /// Runs a call, records its metrics, and applies the webhook's `failurePolicy`. Returns `None` if the write continues without a
-    /// response, in which case the audit annotation `failed_open` is added.
+    /// Runs a webhook call, records its metrics, and applies the webhook's `failurePolicy`. Returns `None` if the call failed but the
+    /// policy lets the write continue. In that case an audit annotation is added, whose key `failed_open` returns.
     ///
     /// # Errors
     ///
-    /// Returns the client's error if the write is rejected.
+    /// Returns the error to send to the client if the write is rejected.
     pub async fn run<T>(
         &self,
         webhook: &Webhook,

@@ -1,4 +1,5 @@
-//! Webhook configurations, prepared once for each change of any of them.
+//! Compiles the mutating and validating webhook configurations into the form that admission uses. They are compiled again whenever one of
+//! them changes.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/configuration`.
 

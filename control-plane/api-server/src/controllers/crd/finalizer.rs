@@ -1,7 +1,7 @@
 //! Removes the objects of a CRD that is being deleted, and then the CRD's finalizer.
 //!
-//! Once the CRD is marked for deletion, no server creates further objects. All servers see the mark. The server that succeeds in recording
-//! the start does the work, and the others help only if progress stalls.
+//! Once the CRD is marked for deletion, no API server creates further objects of it. All API servers see the mark, and each tries to record
+//! in the CRD that the removal has begun. The server that succeeds does the work, and the others help only if progress stalls.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/finalizer`.
 
@@ -39,7 +39,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The delay before retrying after a conflict with another server's write, which is common.
 const CONFLICT_RETRY_AFTER: Duration = Duration::from_millis(50);
-/// The number of consecutive conflicts that other servers can plausibly cause. Beyond it, the rejection is taken to be permanent.
+/// The maximum number of consecutive write conflicts that are retried while the custom resources of a terminating CRD are deleted. Other
+/// API servers can plausibly cause that many. Any further conflict is assumed to be permanent, and is returned as an error.
 const CONFLICTS_LIMIT: usize = 10;
 
 /// Returns whether a CRD is waiting for its objects to be removed.

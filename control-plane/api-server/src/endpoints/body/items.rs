@@ -15,15 +15,16 @@ pub(crate) enum Items {
     /// The list items are JSON without `kind` and `apiVersion`, as in the lists of built-in kinds.
     UntypedJson,
     Protobuf,
-    /// Nothing but the metadata, as protobuf.
+    /// The list items are encoded as protobuf, and contain only the objects' metadata.
     ProtobufMetadata,
 }
 
 /// One encoded item of a list.
 pub(super) enum Item<'o> {
-    /// A slice of the bytes that the cached object holds, and the buffer that it belongs to.
+    /// An item whose encoding the cached object already holds. The fields are the item's bytes, and the shared buffer of which they are a
+    /// slice.
     Kept(&'o [u8], &'o Bytes),
-    /// Bytes that were encoded for this list only.
+    /// The bytes of a list item that was encoded for this response only.
     New(Bytes),
 }
 
@@ -59,7 +60,8 @@ impl<'o> Item<'o> {
 }
 
 impl Items {
-    /// Encodes an object as a list item. The item is empty, and is left out, if the object cannot be shown in this form.
+    /// Encodes an object as a list item, in the format that `self` selects. If the object cannot be encoded in that format, the item is
+    /// empty and is left out of the list.
     pub(super) fn of(self, object: &CachedObject) -> Item<'_> {
         match self {
             Self::Json => Item::json(object, 0),

@@ -30,8 +30,8 @@ struct Remaining {
 /// The unsent rest of a list, or `None` once the list was abandoned.
 type Shared = Mutex<Option<Remaining>>;
 
-/// A list response in the storage version, which is not encoded again. The bytes of small objects are copied as they are sent, and those of
-/// large objects are not copied at all.
+/// The body of a list response that is served in the storage version, so that the cached objects need not be encoded again. The bytes of
+/// small objects are copied into the body while it is being sent. The bytes of large objects are sent without being copied.
 pub(crate) struct ListBody {
     head: Bytes,
     items: Items,
@@ -79,7 +79,8 @@ impl ListBody {
         }
     }
 
-    /// Returns the next chunk, or an error if the list was abandoned.
+    /// Returns the next chunk of the list response, or `None` at its end. The chunk is an error if the server has dropped the rest of the
+    /// list because the client stopped reading.
     pub fn next_chunk(&mut self) -> Option<std::io::Result<Bytes>> {
         if self.remaining == 0 {
             return None;

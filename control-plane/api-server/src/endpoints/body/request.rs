@@ -16,11 +16,12 @@ use super::incoming::IncomingBody;
 pub(crate) const BODY_BYTES_LIMIT: usize = crate::storage::store::REQUEST_BYTES_LIMIT;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The size from which a request body counts against the memory budget by its length. Most bodies are smaller. A smaller body reserves this
-/// many bytes while the server waits for more of it.
+/// The size from which a request body reserves its full length in the memory budget for request bodies. Most bodies are smaller. A smaller
+/// body reserves exactly this many bytes, and only if the server has to wait for more of it.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The memory budget for all request bodies that are arriving, and for large ones until their requests end. One user may take half of it.
+/// The memory budget that request bodies share. Every body counts against it while it is being received, and a large body keeps counting
+/// until its request ends. One user may take at most half of the budget.
 static BODIES: LazyLock<Budget> = LazyLock::new(|| Budget::new(256 << 20));
 
 /// The body of a request, which is either fully in memory or still arriving from the client.

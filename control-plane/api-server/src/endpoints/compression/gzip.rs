@@ -1,8 +1,8 @@
-//! A gzip stream that compresses only where it pays.
+//! A gzip stream that compresses only those parts of its input that compression makes smaller.
 //!
-//! Helm's release Secrets and images in ConfigMaps are compressed already. Deflate is slowest on such data, and saves least.
-//! After a block that did not shrink by a quarter, the following ones are stored as they are (RFC 1951, 3.2.4), more of them each
-//! time. They bypass the encoder and its window, so this module writes the framing (RFC 1952).
+//! Helm's release Secrets and images in ConfigMaps are already compressed. Deflate is slowest on such data, and saves the least. So if a
+//! block does not shrink by a quarter, the following blocks are written uncompressed (RFC 1951, 3.2.4), and their number grows with each
+//! further failed attempt. Uncompressed blocks bypass the encoder and its window, so this module writes the gzip framing itself (RFC 1952).
 
 use std::io;
 
@@ -17,18 +17,20 @@ const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// The compression level. It is the fastest one, as upstream.
 const LEVEL: i32 = 1;
 const WINDOW_BITS: u8 = 15;
-/// The size of an input block. It is small, so that a failed attempt to compress costs little.
+/// The size in bytes of the blocks in which the input is compressed. It is small, so that little time is wasted on a block that turns out
+/// to be incompressible.
 const BLOCK_BYTES: usize = 16 << 10;
 /// The maximum number of blocks that are stored uncompressed before compression is tried again.
 const MOST_STORED_BLOCKS: usize = 256;
 /// The minimum size in bytes of the pieces in which the compressed output is sent.
 const PIECE_BYTES: usize = 48 << 10;
-/// The smallest chunk of a stream that is worth a new encoder. Most single events are smaller.
+/// The minimum size in bytes of a chunk of a streamed response for it to be compressed. Each chunk needs a new encoder, which is not
+/// worthwhile for smaller chunks. Most single watch events are smaller.
 const SMALLEST_CHUNK_BYTES: usize = 16 << 10;
 
 pub struct Gzip {
     source: Pieces,
-    /// The bytes of the current piece from `source` that have not been consumed yet.
+    /// The bytes of the latest chunk of the uncompressed body `source` that have not been passed to the compressor yet.
     unread: Bytes,
     block: Vec<u8>,
     /// The output buffer, or `None` after the last chunk was returned.

@@ -16,7 +16,7 @@ use nix::time::ClockId;
 const COSTLY: Duration = Duration::from_millis(4);
 /// The minimum interval at which a thread reads its processor time, which takes a system call.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
-/// The number of request classes whose cost is remembered.
+/// The number of slots in the table that remembers which classes of requests have recently used much CPU time.
 const SLOTS: u64 = 1 << 10;
 
 thread_local! {
@@ -101,7 +101,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn request_class_stays_costly_until_enough_cheap_requests_have_passed() {
+    async fn after_a_costly_request_its_class_counts_as_costly_until_enough_cheap_ones_have_followed()
+     {
         let costs = Costs::default();
         let work = lazy(|_| {
             let end = processor_time() + COSTLY * 5;

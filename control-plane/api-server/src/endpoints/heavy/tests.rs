@@ -20,7 +20,7 @@ fn occupy(time: Duration) {
 }
 
 #[tokio::test]
-async fn heavy_work_does_not_block_the_main_runtime() {
+async fn cpu_heavy_work_runs_on_its_own_threads_and_does_not_block_the_main_runtime() {
     let heavy = heavy();
     let works: Vec<_> = (0..available_parallelism().map_or(1, usize::from) * 2)
         .map(|_| {
@@ -87,7 +87,7 @@ async fn nested_heavy_work_does_not_deadlock() {
 }
 
 #[tokio::test]
-async fn aborted_stream_does_not_look_complete() {
+async fn response_stream_whose_producer_panics_ends_with_an_error() {
     let heavy = heavy();
     let pieces = |ends: bool| {
         futures::stream::iter(0..5).map(move |n| {

@@ -100,7 +100,8 @@ pub(super) async fn list(
     Ok(Response::new(StatusCode::OK, PROTOBUF, body))
 }
 
-/// Computes the objects' protobuf lengths on the heavy work pool, if that is much work, and returns the same objects.
+/// Computes and caches the protobuf lengths of the objects in advance, on the thread pool for CPU-heavy work, and returns the same objects.
+/// If the objects whose length is still unknown are small in total, it returns at once without computing anything.
 async fn measured(
     heavy: &HeavyWork,
     objects: Vec<Arc<CachedObject>>,

@@ -17,9 +17,10 @@ pub(super) enum Serializer {
 
 /// The delimiters that are written before, between and after the items of a list, when that list is the last field of its document.
 struct Frame {
-    /// The end of a document whose list is empty.
+    /// The text that ends the serialized document if its list has no items.
     empty: &'static str,
-    /// The text that is written instead of `empty` if the list has items. It comes before the first item.
+    /// The text that opens a list with at least one item, before the first item. For a list without items, the text in `empty` is written
+    /// instead.
     open: &'static str,
     /// The text between two items.
     between: &'static str,
@@ -108,7 +109,8 @@ impl Serializer {
         Ok(())
     }
 
-    /// Returns the text that ends a document with at least one item.
+    /// Returns the text that follows the last item of a serialized list and closes the document. It is valid only for a list with at least
+    /// one item.
     pub fn tail(self) -> &'static [u8] {
         self.frame().close.as_bytes()
     }

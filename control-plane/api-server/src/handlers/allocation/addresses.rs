@@ -109,7 +109,8 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Chooses an address for each of the Service's families: the one that it has or requests, or else a free one.
+/// Returns a cluster IP for each of the Service's IP families: the address that the Service already has or requests, or else a free one.
+/// `before` holds the addresses that the Service had before this write.
 fn choose(
     core: &Core,
     cidrs: &[(IpAddr, u8)],

@@ -15,8 +15,8 @@ use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::storage::readiness::{ETCD, INFORMER_SYNC};
 
-/// The health checks that pass whenever the server responds at all. `/livez` has no others, because the process restarts its own tasks, and
-/// a restart brings back neither a quorum nor disk space.
+/// The health checks that pass whenever the server responds at all. They are the only checks in `/livez`, because restarting the process
+/// would fix no other failure. The process restarts its own failed tasks, and a restart brings back neither a quorum nor disk space.
 const ALWAYS: [&str; 2] = ["ping", "log"];
 const SHUTDOWN: &str = "shutdown";
 /// The checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
@@ -70,7 +70,8 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     })
 }
 
-/// Builds the page `/metrics/slis`. A scrape counts as a probe of each health endpoint, because no kubelet probes a master.
+/// Builds the page `/metrics/slis`. Each scrape runs the health checks and records their results for `healthz`, `livez` and `readyz`,
+/// because no kubelet probes those endpoints on a master.
 pub(super) fn slis(core: &Core) -> Page {
     let results = &core.metrics.health_checks;
     for (name, problem) in checks(core) {

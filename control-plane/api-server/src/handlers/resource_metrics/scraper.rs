@@ -81,7 +81,7 @@ impl Scraper {
         }
     }
 
-    /// Returns the metrics of those of the nodes that are cached or respond in time.
+    /// Returns the metrics of `nodes`, by node name. A node is left out if its metrics are not cached and it does not respond in time.
     pub(super) async fn of(&self, nodes: Vec<String>) -> HashMap<String, Arc<NodeStats>> {
         let asked = nodes.into_iter().map(|name| async move {
             let metrics = self.of_one(&name).await?;

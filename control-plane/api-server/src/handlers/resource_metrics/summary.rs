@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_summary_without_a_window_gets_the_default_window() {
+    fn kubelet_summary_without_a_cpu_measurement_interval_gets_the_default_interval() {
         let summary = json!({"node": {"cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": 5},
             "memory": {"workingSetBytes": 1}}});
         let node = NodeStats::parse(&summary).node.expect("measured");

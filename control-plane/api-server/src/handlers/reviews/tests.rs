@@ -29,7 +29,7 @@ fn check(kind: &str, spec: Value, expect: Result<Value, &str>) {
 }
 
 #[test]
-fn access_reviews_report_permissions() {
+fn access_reviews_report_whether_the_user_is_allowed_to_make_the_request() {
     let pods = json!({"verb": "list", "resource": "pods", "namespace": "a"});
     check(
         "SelfSubjectAccessReview",

@@ -13,7 +13,7 @@ use crate::registry::Resource;
 /// The JSON type that a query parameter is given in the connect options object, such as `PodExecOptions`.
 #[derive(Clone, Copy)]
 enum Form {
-    /// A boolean, which is omitted unless it is true.
+    /// The query parameter becomes a boolean field of the options object. The field is omitted unless it is true.
     Flag,
     Text,
     Texts,

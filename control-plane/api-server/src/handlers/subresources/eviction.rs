@@ -187,7 +187,7 @@ fn is_ready(pod: &Value) -> bool {
 enum Obstacle {
     /// No budget blocks the eviction, or the budget was charged for it.
     Nothing,
-    /// The budget changed meanwhile.
+    /// The PodDisruptionBudget was changed by another write while the eviction was being checked against it, so the check must be repeated.
     Changed,
     /// The pod is unhealthy, and the named PodDisruptionBudget allows its eviction without using up one of the allowed disruptions.
     Unhealthy(String),

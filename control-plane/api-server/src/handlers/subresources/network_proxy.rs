@@ -307,7 +307,7 @@ async fn object(
         .parse())
 }
 
-/// Reads another object in the request's namespace.
+/// Returns the object `name` of the core resource `plural` in the request's namespace, or `None` if it does not exist.
 fn stored(core: &Core, cx: &Context, plural: &str, name: &str) -> Result<Option<Value>, Status> {
     let resource = core.registry.preferred("", plural);
     let resource = resource.ok_or_else(Status::no_such_path)?;

@@ -1,4 +1,5 @@
-//! Subresources whose body is the object itself, of which they change a part: `status`, `approval`, `resize`...
+//! Handles the subresources whose request body is the whole object, but that change only one part of it, such as `status`, `approval` and
+//! `resize`.
 
 use api_machinery::Status;
 use http::StatusCode;
@@ -10,7 +11,8 @@ use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, verbs};
 use crate::registry::Resource;
 
-/// Returns which part of the object a subresource updates, or `None` if its body is not the object itself.
+/// Returns which part of the object a write to `subresource` updates, such as the status. Returns `None` if the body of such a write is not
+/// the object itself.
 pub(super) fn path(resource: &Resource, subresource: &str) -> Option<UpdatePath> {
     if subresource == "status" {
         return Some(UpdatePath::Status);

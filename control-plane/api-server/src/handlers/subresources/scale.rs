@@ -151,7 +151,8 @@ impl ScaleUpdate {
     }
 }
 
-/// Returns the field of the replica count in an API version, as [`ScaleHandler::replicas`] expects it.
+/// Returns a field set that holds the resource's replica count field in `api_version`, for [`ScaleHandler::replicas`]. The set is empty if
+/// that version has no `scale` subresource. Returns `None` if the version is unknown.
 fn replicas_field(resource: &Resource, api_version: &str) -> Option<FieldSet> {
     let Some(own) = resource.types.scale() else {
         return Some(FieldSet::of_fields(&[REPLICAS]));
@@ -167,7 +168,8 @@ fn replicas_field(resource: &Resource, api_version: &str) -> Option<FieldSet> {
     Some(field.unwrap_or_default())
 }
 
-/// Returns the object with the replica count of `scale`, subject to the preconditions that `scale` names.
+/// Returns a copy of the object `current` with its replica count set to that of the Scale object `scale`. Fails if `scale` has another name
+/// or UID than `current`. If `scale` has a resourceVersion, the copy gets it, so that it is a precondition of the write.
 fn changed(resource: &Resource, current: &Value, scale: &Value) -> Result<Value, Status> {
     let replicas = scale.number(&["spec", "replicas"]).unwrap_or(0);
     // That of a custom resource is checked with the object.

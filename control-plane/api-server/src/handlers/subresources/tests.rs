@@ -205,7 +205,9 @@ async fn csr_approval_cannot_set_the_certificate_and_csr_status_cannot_approve()
     );
 }
 
-/// Returns every form of request that can send a part of a pod, each as its verb, media type and body.
+/// Returns one request for each way of updating the spec field `field` of the pod `name`, such as a PUT or a patch. Each request is given
+/// as its verb, media type and body. `strategic` is the field's value for requests that merge lists by key, and `whole` is its value for
+/// those that replace it.
 fn variants(
     name: &str,
     field: &str,

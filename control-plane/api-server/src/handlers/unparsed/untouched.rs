@@ -98,7 +98,7 @@ impl<'a> Untouched<'a> {
 pub(super) struct Splice<'a> {
     json: &'a [u8],
     pieces: Vec<&'a [u8]>,
-    /// The offset in `json` after the last replaced value.
+    /// The offset in `json` just past the end of the value that was replaced last.
     at: usize,
 }
 
@@ -112,7 +112,8 @@ impl<'a> Splice<'a> {
         }
     }
 
-    /// Replaces `value`, which must be a slice of the text that follows all values replaced so far.
+    /// Replaces `value` with `other` in the output. `value` must be a subslice of the original JSON text, and must come after all values
+    /// that were replaced so far.
     pub fn replace(&mut self, value: &[u8], other: &'a [u8]) {
         let start = value.as_ptr().addr() - self.json.as_ptr().addr();
         self.pieces.extend([&self.json[self.at..start], other]);

@@ -102,7 +102,8 @@ async fn at(
     Ok(page.filter(all.objects, scope, all.revision))
 }
 
-/// Selects a page of objects from the cache of this version, or else from `source`, the cache of the stored objects.
+/// Selects one page of the objects in `scope`. If `source` is `None`, the page comes from the cache of the requested API version. Otherwise
+/// it comes from `source`, the cache of the objects as they are stored, and is then converted to the requested version.
 async fn select(
     core: &Core,
     resource: &Resource,

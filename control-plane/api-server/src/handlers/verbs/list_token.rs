@@ -36,7 +36,8 @@ impl ContinueToken {
         }
     }
 
-    /// Returns a token for the same position in the latest state.
+    /// Returns a continue token that resumes the list at the same key, but reads at the newest revision instead of the revision of the
+    /// first page.
     pub fn without_revision(self) -> Self {
         Self {
             revision: None,

@@ -1,4 +1,4 @@
-//! Tests what the verbs allow users with few permissions to do.
+//! Tests what users with few permissions can do through the handlers of the API verbs, such as update and patch.
 
 use api_client::Verb;
 use serde_json::{Value, json};

@@ -38,13 +38,13 @@ pub(crate) enum UpdatePath {
     Status,
     /// Only the fields that the given subresource allows to change. Such a subresource has its own update rules.
     Part(&'static SubresourceUpdate),
-    /// An update of any field of a pod that the server itself makes for a binding or an eviction. Admission has already checked that
-    /// original request.
+    /// An update of a pod that the server makes itself, to carry out a binding or an eviction. It may change any field. Admission has
+    /// already checked the binding or eviction request.
     Admitted,
 }
 
-/// The functions that convert between an object and the body of a subresource that represents a part of it. Admission sees that body in
-/// place of the object.
+/// The functions that convert between a whole object and the body of one of its subresources, which represents only a part of the object.
+/// Admission sees the subresource's body in place of the object.
 pub(crate) struct Body {
     pub of: fn(&Resource, &Value) -> Result<Value, Status>,
     /// A function that applies the request body of a subresource update to the whole object, and returns the updated object.
@@ -52,7 +52,8 @@ pub(crate) struct Body {
 }
 
 impl UpdatePath {
-    /// Returns whether changes on this path have a field manager. The server's own changes have none.
+    /// Returns whether this kind of update is recorded in `managedFields` under a field manager. Updates that the server makes itself are
+    /// not.
     fn has_owner(self) -> bool {
         !matches!(self, Self::Admitted)
     }
@@ -79,18 +80,20 @@ type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Se
 pub(crate) enum Change<'a> {
     /// A change whose result does not depend on the parts of the stored object that are left as JSON text (see [`Unparsed`]).
     Update(Make<'a>),
-    /// Like `Update`, for a change that applies the given merge patch. In addition, the fields of the object that the patch does not
-    /// mention may stay unparsed.
+    /// A change that applies the given JSON merge patch. As with `Update`, its result does not depend on the parts of the stored object
+    /// that are left as unparsed JSON text. In addition, all fields that the patch does not mention may stay unparsed.
     MergePatch(Make<'a>, &'a Value),
-    /// A change that may read or partly edit the parts of the object that could otherwise stay unparsed JSON text.
+    /// A change that needs the stored object fully parsed. It may read or edit the parts that other kinds of change leave as unparsed JSON
+    /// text.
     Edit(Make<'a>),
     /// A server-side apply, which updates `managedFields` itself.
     Apply(Merge<'a>),
 }
 
 impl<'a> Change<'a> {
-    /// Returns the function that builds the new object, and the patch to pass to [`Unparsed::split`]. Returns `None` if this kind of change
-    /// cannot work on a partly unparsed object.
+    /// Returns what is needed to run this change on an object of which some parts stay unparsed JSON: the function that builds the new
+    /// object, and the merge patch, if any, to pass to [`Unparsed::split`]. Returns `None` if this kind of change needs the fully parsed
+    /// object.
     fn on_unparsed(
         self,
         resource: &Resource,
@@ -223,7 +226,7 @@ struct Draft<'a> {
     served_old: Arc<Value>,
     object: Value,
     unparsed: Unparsed<'a>,
-    /// Whether the update leaves the `managedFields` that were not parsed the same as in the old object.
+    /// Whether the `managedFields` that are kept as unparsed JSON text are the same in the updated object as in the old one.
     same_owners: bool,
 }
 
@@ -362,8 +365,8 @@ async fn attempt_update(
     .await
 }
 
-/// Keeps the old `managedFields` timestamps if nothing else has changed, so that an apply whose only change the defaults have undone, as in
-/// an atomic struct, causes no write.
+/// Restores the `managedFields` timestamps of `old` in `object` if the two objects differ in nothing else, so that no write is needed. This
+/// happens when defaulting undoes the only change that an apply made, for example in an atomic struct.
 ///
 /// Upstream: `IgnoreManagedFieldsTimestampsTransformer`.
 fn keep_timestamps(object: &mut Value, old: &Value) {

@@ -48,11 +48,11 @@ pub(crate) struct WatchForm {
 }
 
 impl WatchForm {
-    /// Determines the form of a watch from its request.
+    /// Determines from a watch request how its events are encoded: in which API version and in which format.
     ///
     /// # Errors
     ///
-    /// Returns 404 for an unknown resource, and 406 for YAML, which has no streaming form.
+    /// Returns 404 for an unknown resource, and 406 for YAML, which cannot be streamed.
     pub fn new(core: &Core, cx: &Context, info: &RequestInfo) -> Result<Self, Status> {
         use std::hash::{Hash, Hasher};
         if cx.accepted.format == Format::Yaml {

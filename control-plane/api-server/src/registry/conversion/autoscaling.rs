@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_survives_a_round_trip_through_v1() {
+    fn v2_autoscaler_is_unchanged_after_conversion_to_v1_and_back() {
         let mut object = stored();
         from_stored(&mut object);
         assert_eq!(object["spec"]["targetCPUUtilizationPercentage"], 50);

@@ -17,8 +17,8 @@ use crate::storage::cache::CachedObject;
 /// defaults.
 const ADDED_BYTES_LIMIT: usize = 256 << 20;
 
-/// Applies the schema to the cached objects that were written before the CRD's latest change. Does nothing for a CRD that was never
-/// changed.
+/// Applies the defaults of the CRD's schema to the cached custom resources that were written before the CRD's latest change. Does nothing
+/// for a CRD that was never changed.
 pub(crate) fn apply_defaults(crd: &CrdInfo) {
     let Some(version) = crd.spec.storage_version() else {
         return;
@@ -56,7 +56,8 @@ impl<'v> Defaulting<'v> {
         Self { version, budget }
     }
 
-    /// Returns the object with the current schema applied, or `None` if that changes nothing.
+    /// Returns a copy of the custom resource `object` with the defaults and the pruning of its CRD's current schema applied, or `None` if
+    /// that changes nothing.
     pub fn of(&self, object: &CachedObject) -> Option<Arc<CachedObject>> {
         let (old, budget) = (object.parse(), self.budget.get());
         let mut new = old.clone();

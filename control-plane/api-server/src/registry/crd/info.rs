@@ -164,8 +164,8 @@ impl CrdInfo {
         same(&["spec"]) && same(&["status", "acceptedNames"]) && same(&["status", "storedVersions"])
     }
 
-    /// Returns whether watches continue under the `next` state of the CRD. They outlast the start of a CRD's deletion, so that they see its
-    /// objects being deleted.
+    /// Returns whether open watches of the CRD's objects stay open when the CRD changes to the state `next`. They do only if `next` is the
+    /// same CRD with the same definition and is being deleted, so that the watches see its objects being deleted.
     fn hands_watches_to(&self, next: &Self) -> bool {
         next.spec.terminating
             && next.spec.uid == self.spec.uid
@@ -176,8 +176,9 @@ impl CrdInfo {
         self.served.iter().filter_map(|r| r.view.as_ref())
     }
 
-    /// Reuses the views, which are caches of converted objects, from the `previous` revision of the CRD. It does nothing unless the watches
-    /// of `previous` continue with this revision. It must be called before `self` is shared.
+    /// Reuses the views, which are caches of converted objects, from the `previous` revision of the CRD. It does nothing unless open
+    /// watches stay open across this change, which is the case if the CRD is being deleted and its definition is unchanged. It must be
+    /// called before `self` is shared with other tasks.
     pub fn inherit_views(&mut self, previous: &Self) {
         if !previous.hands_watches_to(self) {
             return;

@@ -11,14 +11,16 @@ use crate::registry::snapshot::Registry;
 use crate::storage::cache::Caches;
 use crate::storage::store::{Compare, Revision};
 
-/// Tracks whether the resources that were built from a CRD are still current.
+/// Tracks whether the API resources that the server built from a CRD still match that CRD, or have been replaced by resources built from a
+/// newer state of it.
 #[derive(Debug)]
 pub(crate) struct CrdState {
     /// The CRD's key in the store.
     key: Bytes,
-    /// The CRD's latest revision that still defines the same resources.
+    /// The latest store revision of the CRD at which it still defines the same API resources as when this state was created.
     revision: AtomicU64,
-    /// Whether resources built from a newer state of the CRD have replaced those of this state.
+    /// Whether the CRD has changed, and the API resources that were built from this state have been replaced by ones built from the newer
+    /// state.
     is_outdated: AtomicBool,
     /// The CRD is being deleted.
     is_terminating: bool,
@@ -60,7 +62,8 @@ impl CrdState {
         }
     }
 
-    /// Waits until the API serves the newest cached state of this CRD. Changes of other CRDs do not cause a wait.
+    /// Waits until the served API of this CRD reflects the newest revision of the CRD object in the watch cache. It does not wait if only
+    /// other CRDs have changed.
     ///
     /// # Errors
     ///

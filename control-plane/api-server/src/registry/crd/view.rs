@@ -1,8 +1,9 @@
-//! A view: the objects of a custom resource in a version that a webhook converts from the stored objects.
+//! Serves the objects of a custom resource in an API version that requires a conversion webhook. The converted objects of one version are
+//! called a view.
 //!
-//! The view has a cache of its own that follows the cache of the stored objects. So one call converts many objects, a change is converted
-//! once for all watchers, and readers treat the objects like those of any other kind. The cache is filled on the first request for the
-//! version.
+//! A view has its own cache, which follows the cache of the stored objects. As a result, one webhook call converts many objects, a change
+//! is converted once for all watchers, and readers treat the objects like those of any other kind. The cache is filled on the first request
+//! for the version.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -30,15 +31,15 @@ const BATCH: usize = 500;
 const BATCH_BYTES: usize = 512 << 10;
 /// The delay before a failed webhook call is retried. A waiting request triggers the retry sooner.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// How long the view of a deleted CRD may take to catch up with the deletions of the objects.
+/// How long the cache of a deleted CRD's webhook-converted objects may take to catch up with the deletions of those objects.
 const LAST_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cache of a custom resource's objects in a version other than the stored one. A conversion webhook converts the stored objects to that
 /// version.
 pub(crate) struct View {
-    /// The objects in this version.
+    /// The cache of the custom resource's objects, converted to the API version that this view serves.
     pub cache: Arc<KindCache>,
-    /// The objects as they are stored.
+    /// The watch cache of the custom resources as they are stored, before this view converts them to its API version.
     pub source: Arc<KindCache>,
     version: Arc<Version>,
     stored: Arc<Version>,
@@ -52,7 +53,7 @@ pub(crate) struct View {
     ended: CancellationToken,
 }
 
-/// How far the view's cache has caught up with the stored objects.
+/// How far the cache of a custom resource's webhook-converted objects has caught up with the stored objects.
 #[derive(Default)]
 struct Progress {
     /// The revision of the latest change that the view's cache contains, or `None` before the cache is filled.
@@ -83,7 +84,7 @@ impl View {
         }
     }
 
-    /// Stops the view, because a newer state of the CRD has replaced it.
+    /// Stops this cache of converted custom resources and ends its watches, because a newer revision of the CRD has replaced it.
     pub fn end(&self) {
         self.ended.cancel();
         self.cache.end_watches();
@@ -104,12 +105,13 @@ impl View {
         });
     }
 
-    /// Waits until the view's cache has caught up with the cache of the stored objects.
+    /// Waits until the view's cache has caught up with the cache of the stored objects. The view holds the objects of a custom resource
+    /// after a conversion webhook has converted them to one API version.
     ///
     /// # Errors
     ///
-    /// Returns 500 if the webhook failed to convert the missing objects. The webhook's message is withheld, because it may concern an
-    /// object that the caller may not read.
+    /// Returns 500 if the webhook failed to convert the objects that the view still lacks. The webhook's message is withheld, because it
+    /// may concern an object that the caller may not read.
     pub async fn wait_until_fresh(self: &Arc<Self>, caches: &Caches) -> Result<(), Status> {
         if !self.is_started.swap(true, Ordering::AcqRel) {
             tokio::spawn(self.clone().watch_source());

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 /// The maximum total size of the cached documents of one snapshot. A document that does not fit is rebuilt for each request.
 const CACHED_BYTES: usize = 8 << 20;
 
-/// A document with its hash.
+/// A cached document that describes the served resources, together with the SHA-256 hash of its body.
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     pub body: Bytes,

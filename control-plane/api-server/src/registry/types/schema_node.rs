@@ -1,4 +1,5 @@
-//! The schema of a custom resource as server-side apply walks it. Metadata, including that of embedded objects, has the built-in type.
+//! Presents the schema of a custom resource in the form that server-side apply traverses. The `metadata` field, including that of embedded
+//! objects, always has the built-in type `ObjectMeta`.
 
 use std::sync::LazyLock;
 

@@ -8,15 +8,17 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The percentage of a certificate's lifetime after which its holder is assumed to have renewed it. Kubelets renew at 70 to 90 percent.
 const RENEWED_AFTER_PERCENT: u64 = 95;
-/// The maximum certificate lifetime, in seconds, that is assumed when computing when a client must reconnect. The cap is needed because the
-/// masters' own certificates are backdated by decades.
+/// The cap, in seconds, on the certificate lifetime from which a client's reconnect time is computed. A client must reconnect once a fixed
+/// percentage of its certificate's lifetime has passed. The masters' own certificates are backdated by decades, so without the cap that
+/// time would come much too early.
 const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
-/// The interval at which the wall clock is read again while waiting, because the clock may jump. It is also how long a connection lasts if
-/// its client certificate has already expired.
+/// The interval at which the wall clock is read again while a connection waits for the time at which its client must reconnect. The clock
+/// is polled because it may jump. This is also how long a connection lasts if its client certificate has already expired.
 const POLL: Duration = Duration::from_secs(5);
 
-/// Returns when the client should have renewed its certificate or, if that time has passed, when the certificate expires. Returns `None`
-/// without a certificate.
+/// Returns the time at which a client should be made to reconnect, so that it presents its current certificate. That is the time by which
+/// it should have renewed the certificate or, if that time has passed, the certificate's expiry. Returns `None` if the client has no
+/// certificate.
 pub(super) fn reconnect_at(peer: Option<&PeerCertificates>, now: SystemTime) -> Option<SystemTime> {
     let (_, leaf) = X509Certificate::from_der(peer?.0.first()?).ok()?;
     let start = u64::try_from(leaf.validity().not_before.timestamp()).unwrap_or(0);

@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 const CONCURRENT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-/// Creates missing security objects and updates outdated ones. `client` must have superuser permissions.
+/// Creates or updates the objects that authorization and authentication rely on: the default RBAC roles and bindings, and the ConfigMaps
+/// that publish the cluster's CAs. `client` must have superuser permissions.
 ///
 /// # Errors
 ///
@@ -33,7 +34,8 @@ pub async fn ensure_security_objects(
     ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await
 }
 
-/// Ensures the subset of [`ensure_security_objects`] that kube-apiserver itself creates.
+/// Creates or updates those of the objects of [`ensure_security_objects`] that upstream's kube-apiserver creates itself, such as the
+/// bootstrap RBAC policy.
 ///
 /// # Errors
 ///
@@ -147,7 +149,8 @@ fn authentication_data(pki: &Pki) -> Value {
     })
 }
 
-/// Ensures the `cluster-info` ConfigMap. An existing one keeps its content and its signatures, and only its CA is updated.
+/// Creates the `cluster-info` ConfigMap if it is missing. If it exists, only the CA in its kubeconfig is updated, and the rest of its
+/// content, including its signatures, is kept.
 async fn ensure_cluster_info(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -221,7 +224,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn missing_security_objects_are_created_and_existing_ones_left_alone() {
+    async fn missing_default_roles_bindings_and_ca_objects_are_created_and_existing_ones_are_kept()
+    {
         let directory = tempfile::tempdir().expect("directory");
         let pki = crate::testing::pki(directory.path());
         let objects = Arc::new(Objects::default());

@@ -22,7 +22,7 @@ pub(super) struct Encoded {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lengths {
     pub whole: usize,
-    /// The size when encoded as `PartialObjectMetadata`.
+    /// The size in bytes of the object's protobuf encoding as `PartialObjectMetadata`.
     pub metadata: usize,
 }
 
@@ -39,7 +39,8 @@ impl Encoded {
     }
 }
 
-/// Reserves bytes of the budget, if enough are left.
+/// Reserves `bytes` of the memory budget for cached protobuf encodings, and returns whether that succeeded. It fails if too little of the
+/// budget is left, or if `bytes` exceeds the limit for one object.
 fn reserve(bytes: usize) -> bool {
     if bytes > OBJECT_BYTES_LIMIT {
         return false;

@@ -27,7 +27,8 @@ impl EventType {
     }
 }
 
-/// The maximum number of encodings that one event caches besides the storage version's JSON (Table, other versions).
+/// The maximum number of additional encodings that one watch event caches, such as a Table or another API version. The JSON in the storage
+/// version does not count.
 const RENDITIONS_LIMIT: usize = 4;
 
 /// One change of one cached object.
@@ -90,7 +91,8 @@ impl CacheEvent {
             .chain(now)
     }
 
-    /// Returns whether the text of one of these members of `metadata` differs between the two states, or one state is missing.
+    /// Returns whether any of the `metadata` fields named in `members` has different JSON text before and after this change. It also
+    /// returns true if the change creates or deletes the object.
     pub fn changes_metadata(&self, members: &[&str]) -> bool {
         match (&self.previous, &self.current) {
             (Some(before), Some(now)) => before.metadata(members).ne(now.metadata(members)),

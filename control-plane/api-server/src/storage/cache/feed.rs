@@ -43,7 +43,8 @@ pub(crate) struct Caches {
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
     /// The store key prefixes of the built-in kinds.
     built_in: BTreeSet<String>,
-    /// The revision at which a newly created cache starts. No key under a prefix that has no cache has changed after this revision.
+    /// The revision at which a watch cache that is created later, for a key prefix that has no cache yet, begins its history. This is safe
+    /// because no key under such a prefix has changed after this revision.
     loaded: AtomicU64,
     /// The store revision that the caches have reached. It is a copy of `applied`, for readers that do not need to wait for a revision.
     revision: Arc<AtomicU64>,
@@ -102,8 +103,9 @@ impl Caches {
         self.kinds.read().get(prefix).cloned()
     }
 
-    /// Returns whether a custom resource may not use this key prefix, because its objects would be stored among those of a built-in kind.
-    /// Prefixes are told apart by the group, which always contains a dot for a custom resource.
+    /// Returns whether the store key prefix `prefix` is reserved for built-in kinds. A custom resource may not use such a prefix, because
+    /// its objects would be stored among those of a built-in kind. The prefixes of custom resources are recognized by their API group,
+    /// which always contains a dot.
     pub fn is_reserved(&self, prefix: &str) -> bool {
         let is_custom = custom_resource(&format!("{prefix}a")).is_some();
         !is_custom || self.built_in.contains(prefix)
@@ -156,7 +158,7 @@ impl Caches {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// Waits until the caches hold everything that was written before this call.
+    /// Waits until the caches hold everything that was written before this call. Returns the store revision that it waited for.
     pub async fn catch_up(&self) -> Result<Revision, FeedError> {
         let revision = self.store.read_index().await?;
         self.wait_for(revision).await?;
@@ -210,7 +212,8 @@ impl Caches {
         revision >= self.oldest.load(Ordering::Acquire)
     }
 
-    /// Loads everything and keeps it current until `stop`, or until the store is closed.
+    /// Loads the objects of all kinds from the store into the caches, and keeps the caches current. It runs until `stop` is cancelled or
+    /// the store is closed.
     pub async fn run(&self, stop: CancellationToken) {
         let mut position = None;
         loop {
@@ -279,7 +282,8 @@ impl Caches {
         Ok(at)
     }
 
-    /// Reads all objects at `revision`, grouped by key prefix. The keys are read first, so that the values can be read in short ranges.
+    /// Reads all objects at `revision`, grouped by key prefix. It first lists only the keys, so that it can then fetch the values in many
+    /// small range requests.
     async fn read_all(&self, revision: Revision) -> Result<BTreeMap<String, Objects>, StoreError> {
         let keys = self
             .store
@@ -466,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn first_reader_of_a_new_prefix_sees_its_existing_objects() {
+    async fn first_reader_of_a_key_prefix_sees_the_objects_already_stored_under_it() {
         let store = MemoryStore::default();
         put(&store, "/registry/example.com/widgets/before").await;
         let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::builtin()));

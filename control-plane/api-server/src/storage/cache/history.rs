@@ -15,13 +15,13 @@ const BYTES_LIMIT: usize = 4 << 20;
 /// The extra bytes of watch history that are allowed for each object of the kind. Listing a kind with many objects takes longer, and a
 /// watch must still be able to start at the list's revision afterwards.
 const BYTES_PER_OBJECT: usize = 256;
-/// The number of changes that are kept even beyond the byte limit, and after a compaction.
+/// The number of most recent changes that a kind's watch history keeps even if they exceed its byte limit, and even after a compaction.
 const EVENTS_RETAINED: usize = 128;
 /// The number of bytes by which a kind's watch history may exceed its byte limit in order to retain its most recent changes. Without this
 /// cap, objects of a megabyte would take hundreds of megabytes per kind.
 const RETAINED_BYTES: usize = 4 << 20;
-/// The maximum size in bytes of the old changes that a kind's history retains after a compaction. It is limited because a kind without
-/// further writes keeps them indefinitely.
+/// The maximum size in bytes of the changes from before a compaction that the watch cache of one kind still retains after that compaction.
+/// It is limited because a kind without further writes keeps these changes indefinitely.
 const COMPACTED_BYTES: usize = 256 << 10;
 
 /// Recent changes, oldest first.

@@ -16,7 +16,8 @@ type Version = (Arc<str>, Revision);
 pub(super) struct InUse(Mutex<HashMap<Version, Weak<CachedObject>>>);
 
 impl InUse {
-    /// Returns the copy of this object that another reader already holds, or else `object` itself.
+    /// Returns a shared copy of `object`, to save memory. If another reader already holds the same revision of the object, that copy is
+    /// returned. Otherwise `object` itself is returned, and is remembered for later readers.
     pub fn share(&self, object: Arc<CachedObject>) -> Arc<CachedObject> {
         let mut all = self.0.lock();
         if all.len() == all.capacity() {

@@ -1,6 +1,7 @@
 //! The cache of one kind: its objects in key order, its recent changes and its watchers.
 //!
-//! It has one writer (the feed) and many readers. Every read returns the revision whose exact state it shows.
+//! It has many readers and one writer, the task that watches the store (module `feed`). Every read also returns a store revision, and its
+//! result is exactly the state at that revision.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -41,8 +42,8 @@ struct State {
     history: History,
     /// Revision of the newest change.
     changed: Revision,
-    /// The revision at which the cached objects were last replaced by rewritten forms that differ from the stored ones. A client that
-    /// listed before this revision must list again.
+    /// The revision at which [`KindCache::renew`] last rewrote cached objects in memory, without a write to the store and without watch
+    /// events. A client that listed before this revision must list again.
     renewed: Revision,
 }
 
@@ -58,7 +59,8 @@ pub(crate) struct Selected {
     pub remaining: Option<usize>,
 }
 
-/// Selects the page of objects that a list returns from its `Scope`. The default value selects all objects of the scope.
+/// The pagination of a list: the key at which the page starts, and the maximum number of objects. The default value selects all objects in
+/// the list's `Scope`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Page {
     /// The key at which the page begins, as [`Keys::starting_at`](crate::storage::scope::Keys::starting_at) expects it.
@@ -87,8 +89,8 @@ impl KindCache {
         }
     }
 
-    /// Returns whether this cache holds the objects themselves. If not, it finds no object, and they must be read through
-    /// [`Caches`](super::Caches).
+    /// Returns whether this cache holds whole objects and not only their keys. If it holds only keys, lookups in it find no object, and
+    /// objects must be read through [`Caches`](super::Caches).
     pub fn holds_objects(&self) -> bool {
         self.layout != Layout::KeysOnly
     }
@@ -110,8 +112,8 @@ impl KindCache {
         }))
     }
 
-    /// Returns the first key among `keys` that is preceded by `count` objects, or by objects whose sizes total at least `bytes`. Returns
-    /// `None` if there is no such key.
+    /// Finds where a page of the objects in `keys` ends. Returns the first key that has `count` objects before it, or whose preceding
+    /// objects total at least `bytes`. Returns `None` if there is no such key.
     pub(super) fn key_after(&self, keys: &Keys, count: usize, bytes: usize) -> Option<String> {
         let mut before = 0;
         for (at, (key, size)) in self.state.read().objects.keys(keys).enumerate() {
@@ -141,7 +143,7 @@ impl KindCache {
         self.state.read().objects.get(key).cloned()
     }
 
-    /// Revision of the newest change of any object.
+    /// Returns the revision of the newest change to any object of this kind.
     pub fn changed(&self) -> Revision {
         self.state.read().changed
     }
@@ -347,7 +349,8 @@ impl KindCache {
         self.in_use.shrink();
     }
 
-    /// Ends all watches, so that their clients reconnect and learn the kind's new state.
+    /// Ends all watches on this cache, so that their clients must start again. It is used when the watches cannot continue, for example
+    /// because the kind's CRD has changed.
     pub fn end_watches(&self) {
         self.watchers.lock().close();
     }
@@ -384,8 +387,8 @@ impl KindCache {
         }
     }
 
-    /// Returns which changes a watcher of `scope` must be notified of. Only pods are indexed by their node, though other kinds may have
-    /// such a field.
+    /// Returns which changes a watcher of `scope` must be notified of. Only pods are indexed by node, so a watcher that selects objects of
+    /// another kind by `spec.nodeName` is notified of all changes.
     fn interest(&self, scope: &Scope) -> Interest {
         match scope.interest() {
             Interest::Node(_) if self.layout != Layout::ByNode => Interest::All,
@@ -442,7 +445,8 @@ impl KindCache {
 }
 
 impl Page {
-    /// Takes one page from objects that all match, and counts the remaining ones.
+    /// Returns the first page of `objects`, together with the number of objects that remain after it. It does not filter, so all of
+    /// `objects` must already match the list request.
     pub fn take<'a>(
         &self,
         mut objects: impl Iterator<Item = &'a Arc<CachedObject>>,

@@ -17,7 +17,7 @@ use crate::storage::store::{Entry, Revision};
 /// The JSON text that precedes the value of the resourceVersion.
 const MEMBER: &[u8] = b"\"resourceVersion\":\"";
 
-/// The field by which objects and their watchers are indexed: every node reads its own pods.
+/// The field by which cached objects and their watchers are indexed. The index exists because every node lists and watches its own pods.
 pub(super) const NODE_FIELD: &str = "spec.nodeName";
 
 /// The key and value of a label.
@@ -37,7 +37,7 @@ struct ExtractedField {
 pub(crate) struct CachedObject {
     /// The key below the kind's prefix: `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
     pub key: Arc<str>,
-    /// The object's JSON, without the values that were moved to `packed`.
+    /// The object's JSON. For a Secret, the long values are left out and stored in `packed` without their base64 encoding.
     text: Bytes,
     packed: Option<Box<Packed>>,
     /// The offset and the length of the resourceVersion's digits in the JSON.
@@ -84,7 +84,8 @@ impl CachedObject {
         self.key.split_once('/').map_or(&self.key, |(_, name)| name)
     }
 
-    /// Packs the object into less memory. Afterwards [`Self::field`] does not see the long values of `data`.
+    /// Reduces the memory of a cached Secret by holding the long values of its `data` base64-decoded, apart from the rest of its JSON.
+    /// Afterwards [`Self::field`] does not see those values.
     pub(super) fn pack(mut self) -> Self {
         if let Some((packed, rest)) = Packed::split(&self.text) {
             (self.packed, self.text) = (Some(Box::new(packed)), rest);
@@ -190,8 +191,8 @@ impl CachedObject {
         scan::text(&self.text[at.start as usize..at.end as usize])
     }
 
-    /// Returns the object's protobuf encoding, which is shared by all readers if the budget allows caching it. It is empty if the object's
-    /// bytes are not JSON.
+    /// Returns the object's protobuf encoding. The encoding is cached and shared by all readers, unless the memory limit for cached
+    /// encodings is reached. It is empty if the object's bytes are not JSON.
     pub fn protobuf(&self) -> Cow<'_, ProtobufObject> {
         self.protobuf_or(|| self.encode())
     }
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_is_extracted_only_once() {
+    fn field_value_of_a_cached_object_is_read_from_its_json_only_once() {
         let mut pod = object(r#"{"metadata":{},"spec":{"a":"x\ny","b":2}}"#, 7);
         for _ in 0..2 {
             assert_eq!(pod.field("spec.a").as_deref(), Some("x\ny"));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::CachedObject;
 use crate::storage::scope::Keys;
 
-/// The size assumed for an object of which only the key was read at startup.
+/// The size in bytes that the cache assumes for an object if it has read only the object's key at startup, and not its value.
 const UNKNOWN_SIZE: u32 = 64 << 10;
 
 /// Which data a cache holds in memory about the objects of its kind.
@@ -42,7 +42,7 @@ impl Objects {
         self.held() + self.keys.len()
     }
 
-    /// How many objects are in memory.
+    /// Returns the number of objects whose content is in memory. It is zero for a cache that holds only keys.
     pub fn held(&self) -> usize {
         self.by_key.len()
     }

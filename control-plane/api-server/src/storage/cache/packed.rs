@@ -13,7 +13,7 @@ use bytes::Bytes;
 /// The key prefix of Secrets. They are the only kind whose objects the cache packs, which means that it holds their long values without
 /// base64 encoding.
 pub(super) const SECRETS_PREFIX: &str = "/registry/secrets/";
-/// The minimum length of a value that is packed. Shorter values stay base64 text.
+/// The minimum length of a value in a cached Secret that is stored in base64-decoded form to save memory. Shorter values stay base64 text.
 const SHORTEST_BYTES: usize = if cfg!(test) { 8 } else { 16 << 10 };
 
 /// The base64 codec. It decodes only the canonical form that it encodes, so a round trip changes nothing.
@@ -23,20 +23,21 @@ static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 #[derive(Debug)]
 pub(super) struct Packed {
     values: Vec<Decoded>,
-    /// The length of the whole JSON.
+    /// The length in bytes of the object's complete JSON, including the long values that were cut out of it.
     pub json_len: usize,
 }
 
 #[derive(Debug)]
 struct Decoded {
-    /// The offset of this value in the remaining JSON.
+    /// The offset at which this value was cut out, counted in the JSON that remains without the long values.
     at: usize,
     bytes: Box<[u8]>,
     twice: bool,
 }
 
 impl Packed {
-    /// Splits JSON into its long values and the remainder. Returns `None` if it has no long values.
+    /// Cuts the long base64 values out of the `data` of a Secret's JSON. Returns those values in decoded form and the remaining JSON, or
+    /// `None` if there is no long value.
     pub fn split(json: &[u8]) -> Option<(Self, Bytes)> {
         if json.len() < SHORTEST_BYTES {
             return None;
@@ -104,7 +105,8 @@ mod tests {
     use crate::storage::cache::CachedObject;
     use crate::storage::store::Entry;
 
-    /// Generates texts that are valid or almost valid base64, and arbitrary bytes, encoded up to three more times.
+    /// Returns a strategy that generates test strings. Each starts as valid or almost valid base64 text, or as the base64 encoding of
+    /// arbitrary bytes, and is then base64-encoded up to three more times.
     fn text() -> impl Strategy<Value = String> {
         let bytes =
             prop::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| BASE64.encode(bytes));
@@ -114,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packed_secret_has_the_same_content_as_the_unpacked_one(data in prop::collection::btree_map("[a-d]", text(), 0..4), sorted: bool) {
+        fn cached_secret_has_the_same_content_whether_or_not_its_values_are_held_base64_decoded(data in prop::collection::btree_map("[a-d]", text(), 0..4), sorted: bool) {
             let mut secret = json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"labels": {"a": "b"}}, "data": data, "type": "t"});
             if sorted {
                 secret.sort_all_objects();

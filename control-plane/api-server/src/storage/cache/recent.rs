@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 /// The number of recent protobuf encodings that are kept. It is enough for all writes that are committed together.
 const ENCODINGS_LIMIT: usize = 64;
-/// The maximum size of the JSON of an object whose encoding is remembered.
+/// The maximum size in bytes of an object's JSON for which the object's protobuf encoding is cached.
 const JSON_BYTES_LIMIT: usize = 16 << 10;
 
 /// A shared protobuf encoding of an object, which is computed by the first reader that needs it.
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn encoding_is_shared_only_for_equal_json_and_only_the_latest_encodings_are_kept() {
+    fn protobuf_cache_reuses_the_encoding_of_equal_json_and_evicts_its_oldest_entry() {
         let mut recent = VecDeque::new();
         let mut get = |number: usize| shared(&mut recent, &format!("{number:03}").into());
         let first = get(0);

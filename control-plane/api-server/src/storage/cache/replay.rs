@@ -39,8 +39,8 @@ struct Replay {
 }
 
 impl Caches {
-    /// Like [`KindCache::watch_after`], but falls back on the store's history. Valid only for a cache that holds objects in their stored
-    /// form.
+    /// Starts a watch of the changes after `revision`, like [`KindCache::watch_after`]. If the cache no longer has those changes, it reads
+    /// them from the store's history. It is valid only for a cache whose objects are exactly as stored, without conversion.
     pub async fn watch_after(
         self: &Arc<Self>,
         cache: &Arc<KindCache>,

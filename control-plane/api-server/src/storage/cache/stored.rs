@@ -11,9 +11,10 @@ use crate::storage::store::{Revision, StoreError};
 
 /// The maximum number of keys in one range read.
 pub(super) const RANGE_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
-/// The total size of objects at which a range read is cut short.
+/// The maximum total size in bytes of the objects that one range read fetches from the store. The read stops once it has reached this size.
 const RANGE_BYTES: usize = 4 << 20;
-/// The maximum number of concurrent range reads. Each holds its own copy of the objects until they are shared.
+/// The maximum number of concurrent range reads from the store. It is limited because each read holds its own copy of the objects in
+/// memory, until that copy is deduplicated with the objects that other readers already hold.
 pub(super) const RANGE_READS: usize = 4;
 
 impl Caches {
@@ -70,7 +71,8 @@ impl Caches {
         })
     }
 
-    /// As [`KindCache::watch_from_now`], also for a cache that does not hold its objects.
+    /// Starts a watch of future changes, like [`KindCache::watch_from_now`]. With `initial`, the watch first sends the existing objects. If
+    /// `cache` does not keep its objects in memory, they are read from the store.
     pub async fn watch_from_now(
         &self,
         cache: &KindCache,

@@ -15,8 +15,8 @@ use crate::storage::store::Revision;
 /// A running watch. Dropping it ends it.
 pub(crate) struct Watch {
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
-    /// The revision at which the initial objects in `existing` are the complete state. It is `None` once the client has been told that the
-    /// initial events are complete, or if it requested none.
+    /// The revision at which the initial objects in `existing` were read, which is reported to the client when the initial events end. It
+    /// is `None` once the client has been told that they have ended, or if it requested no initial events.
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,

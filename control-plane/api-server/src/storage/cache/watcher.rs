@@ -1,4 +1,5 @@
-//! The bounded queue of changes between the feed and the connection of one watcher.
+//! The bounded queue of one watcher. It carries changes from the feed, which is the task that watches the store, to the watcher's
+//! connection.
 //!
 //! The feed only ever appends. A watcher whose queue fills up is terminated and resumes from the last resourceVersion that it saw, so that
 //! it delays no other watcher and holds no memory.
@@ -17,14 +18,16 @@ use crate::storage::store::Revision;
 
 /// The maximum number of changes queued for one watcher.
 const QUEUE_LIMIT: usize = 8192;
-/// The maximum size of the objects queued for one watcher, once more than [`EVENTS_RETAINED`] changes are queued.
+/// The maximum total size in bytes of the objects that are queued for one watcher. It applies only while more than [`EVENTS_RETAINED`]
+/// changes are queued.
 const QUEUE_BYTES_LIMIT: usize = 8 << 20;
 /// The factor by which `QUEUE_LIMIT` and `QUEUE_BYTES_LIMIT` are multiplied for a watcher that is allowed to lag behind.
 const LAG_FACTOR: usize = 32;
 /// The number of changes that may be queued for one watcher even if their total size exceeds `QUEUE_BYTES_LIMIT`.
 const EVENTS_RETAINED: usize = 16;
 
-/// The index key by which the feed routes changes to a watcher.
+/// The objects whose changes a watcher receives: all of them, those in one namespace, one object, or the pods on one node. Watchers are
+/// indexed by this value, so that each change is passed only to the watchers that it may concern.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Interest {
     All,

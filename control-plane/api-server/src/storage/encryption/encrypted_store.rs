@@ -20,7 +20,8 @@ use crate::storage::store::{
     TxnResult, WatchBatch,
 };
 
-/// The maximum number of attempts for a write during which the key ring changes. A ring changes a few times a year.
+/// The maximum number of attempts for a write that has to be repeated because the encryption key ring changed meanwhile. The key ring
+/// changes only a few times a year.
 const RING_CHANGES_LIMIT: usize = 8;
 
 /// A [`Store`] wrapper that encrypts Secrets on write and decrypts them on read. Cheap to clone.

@@ -12,7 +12,9 @@ use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
 pub struct InitialKeys(KeyRing);
 
 impl InitialKeys {
-    /// Writes a new root key to its file. Also returns the key and value of the key ring, which the caller must put in the store.
+    /// Creates the encryption keys of a new cluster, and writes the root key, which encrypts the key ring, to the file `root_path`. Besides
+    /// the keys, it returns the store entry (key and value) that holds the encrypted key ring. The caller must write that entry to the
+    /// store.
     ///
     /// # Errors
     ///

@@ -12,16 +12,16 @@ use crate::storage::store::Revision;
 #[derive(Debug)]
 pub(super) struct RingKey {
     pub(super) key: AesGcmKey,
-    /// The revision from which no value is encrypted under this key, or `None` while some may be.
+    /// The store revision since which no stored value is encrypted with this key any more, or `None` while some values may still be.
     pub(super) unused_since: Option<Revision>,
 }
 
-/// All keys at one revision of the store.
+/// The set of encryption keys, as it was at one revision of the store.
 #[derive(Debug)]
 pub(super) struct KeyRing {
     /// The data keys, with the encrypting key first. Never empty.
     pub(super) keys: Vec<RingKey>,
-    /// The modification revision of the ring itself.
+    /// The store revision at which this key ring was last modified.
     pub(super) revision: Revision,
 }
 
@@ -73,7 +73,8 @@ impl KeyRing {
         self
     }
 
-    /// Marks every key except the first as unused since `revision`, unless it is marked already.
+    /// Returns this key ring with its old keys marked as unused since `revision`. The old keys are all keys except the first, which
+    /// encrypts new values. A key that is already marked keeps its earlier revision.
     pub(super) fn with_old_keys_unused(mut self, revision: Revision) -> Self {
         for old in &mut self.keys[1..] {
             old.unused_since.get_or_insert(revision);
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn data_keys_are_added_retired_and_dropped_in_order() {
+    fn rotated_encryption_key_still_decrypts_until_no_revision_in_the_history_needs_it() {
         let ring = KeyRing::first();
         let old = ring.primary().encrypt(b"/a", b"x");
         assert!(ring.is_current(&old) && !ring.is_rotating());

@@ -33,8 +33,8 @@ pub(crate) struct EncryptionStatus {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct KeyStatus {
     pub name: String,
-    /// The key's state: `Active` (it encrypts), `Opening` (values may still be encrypted under it) or `History` (only old revisions need
-    /// it).
+    /// The state of the encryption key. It is `Active` if new values are encrypted with the key, `Opening` if current values may still be
+    /// encrypted with it, and `History` if only old revisions need it.
     pub state: &'static str,
 }
 

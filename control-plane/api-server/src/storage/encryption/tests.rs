@@ -84,7 +84,7 @@ async fn secrets_are_stored_encrypted_and_other_objects_are_not() {
 }
 
 #[tokio::test]
-async fn plaintext_is_readable_and_ciphertext_moved_to_another_key_is_not() {
+async fn unencrypted_value_is_readable_but_a_value_copied_to_another_store_key_is_not_decrypted() {
     let master = master().await;
     put(&master.memory, SECRET, "{\"old\":1}").await;
     assert_eq!(get(&master.encrypted, SECRET).await, "{\"old\":1}");
@@ -157,7 +157,7 @@ async fn an_interrupted_rotation_is_completed_by_the_next() {
 }
 
 #[tokio::test]
-async fn master_with_a_stale_key_ring_encrypts_with_the_new_key() {
+async fn master_with_outdated_encryption_keys_still_writes_with_the_newest_key() {
     let master = master().await;
     let other = open(&master.memory, master.directory.path())
         .await
@@ -261,7 +261,7 @@ async fn reading_a_value_encrypted_with_an_unknown_key_fails_instead_of_returnin
 }
 
 #[tokio::test]
-async fn watch_for_cache_omits_the_previous_values_of_secrets_and_a_normal_watch_has_them() {
+async fn watch_that_feeds_the_cache_omits_previous_values_of_secrets_but_other_watches_have_them() {
     let master = master().await;
     let store = &master.encrypted;
     let from = store.read_index().await.expect("a revision") + 1;

@@ -100,9 +100,10 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever start key a client sends, it gets only keys of its own scope, and all ways to query the range agree.
+        /// Checks that a client gets only the keys within its request's namespace and name, whatever start key it sends. Also checks that a
+        /// membership test, the bounds for the cache and the range for the store all select the same keys.
         #[test]
-        fn all_ways_to_query_a_key_range_agree(
+        fn contains_bounds_and_store_range_of_a_key_scope_all_select_the_same_keys(
             keys in prop::collection::btree_set("[a-b.0-]{1,3}/[a-b.0-]{1,3}", 0..40),
             namespace in "[a-b.0-]{0,3}",
             name in proptest::option::of("[a-b.0-]{1,3}"),

@@ -58,7 +58,7 @@ const FIELD_TERMS: [&str; 10] = [
 proptest! {
     /// Authorization and the audit log must see the same object name that a list or watch selects.
     #[test]
-    fn request_info_and_selection_agree_on_the_selected_name(
+    fn request_info_and_selection_extract_the_same_object_name_from_a_field_selector(
         fields in prop::collection::vec(prop::sample::select(&FIELD_TERMS[..]), 0..5),
     ) {
         let fields = fields.join(",");

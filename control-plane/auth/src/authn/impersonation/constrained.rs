@@ -14,7 +14,7 @@ const NODES: &str = "system:nodes";
 /// The user extra key that names the node of the pod to which a service account token is bound.
 const OWN_NODE: &str = "authentication.kubernetes.io/node-name";
 
-/// A mode of constrained impersonation.
+/// One mode of Kubernetes' constrained impersonation: its name, and the rule for which users a requester can impersonate in that mode.
 struct Mode {
     name: &'static str,
     /// Whether `wanted` can be impersonated in this mode by `user`.
@@ -56,11 +56,13 @@ fn node(user: &str) -> Option<&str> {
         .filter(|name| dns_subdomain_errors(name).is_empty())
 }
 
-/// Authorizes constrained impersonation, and returns `wanted` as the request's user.
+/// Checks that constrained impersonation allows `user` to impersonate `wanted` for this request, and returns `wanted` as the request's
+/// user. Each impersonation mode that applies to `wanted` is tried in turn.
 ///
 /// # Errors
 ///
-/// Returns the 403 for the permission that the first matching mode lacks, or `None` if no mode matches.
+/// If no mode allows the impersonation, returns the 403 that names the permission that `user` lacks for the first applicable mode. The
+/// error is `None` if no mode applies.
 pub(super) async fn act(
     authorization: &Authorization,
     user: &UserInfo,

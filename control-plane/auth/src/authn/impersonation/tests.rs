@@ -40,7 +40,8 @@ fn user(name: &str, groups: &[&str]) -> UserInfo {
     }
 }
 
-/// Returns the name and groups of the user that `user` impersonates in a GET of `path`, or the reason for the rejection.
+/// Authenticates a GET of `path` by `user` with the impersonation headers in `list`. Returns the name and groups of the impersonated user,
+/// `itself` if nobody is impersonated, or the reason for the rejection.
 fn acts(
     authorization: &Authorization,
     user: &UserInfo,

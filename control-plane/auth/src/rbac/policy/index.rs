@@ -1,4 +1,5 @@
-//! Roles by name and bindings by subject, for each namespace. Objects are added and removed one at a time.
+//! An index of RBAC objects. For each namespace, it holds the roles by their name and the bindings by their subjects. Objects are added and
+//! removed one at a time.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;

@@ -33,7 +33,7 @@ fn pods<'a>(verb: &'a str, namespace: &'a str) -> AccessQuery<'a> {
 }
 
 #[test]
-fn the_bootstrap_policy_allows_and_denies_as_expected() {
+fn the_default_rbac_roles_grant_each_kind_of_user_only_its_intended_permissions() {
     let (_, rbac) = cluster();
     let check = |user: &UserInfo, query: AccessQuery<'_>, expect: bool| {
         assert_eq!(
@@ -183,7 +183,7 @@ fn a_change_reindexes_only_the_changed_object() {
 }
 
 #[test]
-fn a_full_list_removes_unlisted_objects_from_the_index() {
+fn relist_removes_rbac_objects_that_no_longer_exist_from_the_index() {
     let (objects, rbac) = cluster();
     let jane = user("jane", &[]);
     for namespace in ["a", "b"] {

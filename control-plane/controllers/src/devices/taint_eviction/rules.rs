@@ -105,7 +105,8 @@ fn selected_claims(
     all
 }
 
-/// Returns when the rule would evict a pod with these devices if its effect were NoExecute.
+/// Returns the time at which the DeviceTaintRule would evict a pod that uses `devices`, assuming that the rule's taint had the effect
+/// `NoExecute`. Returns `None` if it would never evict the pod.
 fn eviction_time(
     rule: &DeviceTaintRule,
     devices: &[DeviceRequestAllocationResult],

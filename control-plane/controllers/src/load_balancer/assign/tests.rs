@@ -73,7 +73,7 @@ fn check(pool: bool, rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn without_an_address_pool_each_port_of_a_node_address_goes_to_at_most_one_service() {
+fn without_an_address_pool_no_two_services_get_the_same_port_on_the_same_node_address() {
     check(
         false,
         &[
@@ -132,7 +132,7 @@ fn a_pool_address_is_shared_only_by_compatible_services_that_request_it() {
 }
 
 #[test]
-fn sharing_is_decided_per_address_regardless_of_its_spelling() {
+fn services_share_an_ip_only_if_their_ports_differ_however_the_ip_is_spelled() {
     check(
         true,
         &[
@@ -165,7 +165,7 @@ fn editing_a_service_does_not_give_its_address_to_an_older_service() {
 }
 
 #[test]
-fn external_node_address_is_listed_instead_of_the_internal_one_if_the_proxy_serves_both() {
+fn node_external_ip_replaces_its_internal_ip_in_the_status_if_its_proxy_serves_both() {
     let mut supply = supply(false);
     let node = supply.nodes.get_mut("a").unwrap();
     (node.external, node.serves_unlisted) = (vec![ip("203.0.113.7")], true);
@@ -178,7 +178,7 @@ fn external_node_address_is_listed_instead_of_the_internal_one_if_the_proxy_serv
 
 proptest::proptest! {
     #[test]
-    fn service_keeps_its_granted_ports_through_edits_of_services_and_node_outages(
+    fn service_keeps_its_load_balancer_ports_when_services_are_edited_or_nodes_go_down(
         shares_pool_address: bool,
         edits in proptest::collection::vec((0..4usize, 80..84, proptest::bool::weighted(0.8)), 1..40),
     ) {
@@ -204,7 +204,7 @@ proptest::proptest! {
 /// Tests that address assignment scales to thousands of Services. If each assignment searched all earlier Services, this test would take
 /// minutes.
 #[test]
-fn thousands_of_services_get_an_address_each_or_share_one() {
+fn thousands_of_services_are_all_assigned_addresses_whether_their_own_or_a_shared_one() {
     const COUNT: usize = 20_000;
     let own = (0..COUNT).map(|_| request("80 dual"));
     let shared = (1..=COUNT).map(|port| request(&format!("{port} want=10.0.1.1")));

@@ -1,4 +1,5 @@
-//! Reads volumes and their users from the informers, and queues the nodes that a change affects.
+//! Reads volumes and the pods that use them from the informers, and queues the nodes that a change affects for the attach/detach
+//! controller.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -163,7 +164,8 @@ impl Objects {
         pods.iter().map(|pod| pod.uid().to_owned()).collect()
     }
 
-    /// Returns the attachments of an exclusive volume to nodes other than `node`.
+    /// Returns the attachments of `volume` to nodes other than `node`. The result is empty unless the volume is exclusive, which means that
+    /// it can be attached to only one node at a time.
     pub(super) fn elsewhere(&self, volume: &Attachable, node: &str) -> Vec<OtherAttachment> {
         if !volume.is_exclusive {
             return Vec::new();
@@ -204,7 +206,8 @@ impl Objects {
         driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
     }
 
-    /// Returns the users of a volume, and those of other PersistentVolumes with the same driver and handle, which share its attachments.
+    /// Returns the pods that use `volume`, and the pods that use other PersistentVolumes with the same CSI driver and volume handle. Such
+    /// PersistentVolumes share their attachments to nodes.
     fn users_of_handle(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let mut users = self.users_of(volume);
         if let Some(attachable) = Attachable::of(volume) {
@@ -233,8 +236,8 @@ impl Objects {
     }
 }
 
-/// Returns the nodes whose needed volumes a pod's change may affect. After a broken watch, a pod that was replaced appears as an update, and
-/// its predecessor may have run on another node.
+/// Returns the nodes on which a pod's change may change the set of volumes that must be attached. There can be two: after a broken watch, a
+/// pod that was replaced appears as an update, and its predecessor may have run on another node.
 fn affected_nodes(change: &Change<Pod>) -> Vec<&str> {
     let pod = change.object();
     let old = match change {

@@ -13,8 +13,9 @@ type Pair = (String, String);
 pub(super) struct PendingAttachments(Mutex<HashMap<String, Pair>>);
 
 impl PendingAttachments {
-    /// Records an attachment that is about to be created. Returns `false` if the volume is being attached to another node, or if the
-    /// informer now shows that it is not free.
+    /// Records that the VolumeAttachment `attachment` of `volume` to `node` is about to be created, and returns `true`. Returns `false`
+    /// instead if the volume is already being attached to another node, or if `is_free` reports that the informer now shows an attachment
+    /// of the volume.
     pub(super) fn begin(
         &self,
         attachment: &str,
@@ -32,7 +33,7 @@ impl PendingAttachments {
         true
     }
 
-    /// Removes a pending attachment, because the informer shows it or it will never exist.
+    /// Stops tracking a VolumeAttachment whose creation was requested, because the informer now shows it or because it will never exist.
     pub(super) fn end(&self, attachment: &str) {
         self.0.lock().remove(attachment);
     }

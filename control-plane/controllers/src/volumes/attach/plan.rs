@@ -60,12 +60,14 @@ pub(super) struct ReconcilerState {
     idle: HashMap<String, Timestamp>,
     /// The UIDs of the pods that last needed each attachment.
     users: HashMap<String, Vec<String>>,
-    /// The keys of the events that were already recorded and still apply.
+    /// The keys of the Kubernetes Events that the controller has already recorded and whose cause persists, so that they are not recorded
+    /// again.
     recorded: HashSet<String>,
 }
 
 impl ReconcilerState {
-    /// Records which pods need each attachment. A pod stays a user if its claim or volume is deleted by force while it runs.
+    /// Records which pods need each volume attachment. If a running pod's claim or volume is deleted by force, the pod stays recorded as a
+    /// user of its attachment.
     fn track_users(&mut self, view: &NodeState) {
         self.users.retain(|_, users| {
             users.retain(|uid| view.unresolved.contains(uid));
@@ -107,8 +109,9 @@ pub(super) struct Plan {
     pub(super) again: Option<Timestamp>,
 }
 
-/// Returns whether the node's agent has reported its conditions since the Node was created. A Node that was deleted under a running agent
-/// is recreated before the agent reports its mounted volumes, and the conditions come last.
+/// Returns whether the node's agent has reported its conditions since the Node was created. If a Node is deleted while its agent runs, the
+/// new Node object at first lists no mounted volumes. The agent reports the conditions last, so they show that the list of volumes can be
+/// trusted.
 pub(super) fn has_spoken(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
     conditions.is_some_and(|all| !all.is_empty())
@@ -167,7 +170,8 @@ pub(super) fn plan(view: &NodeState, memory: &mut ReconcilerState) -> Plan {
 }
 
 impl Plan {
-    /// Reports the state of an attachment that pods need, in the planned node status and in events.
+    /// Handles an existing VolumeAttachment that pods need. If the volume is attached, it is added to the volumes that the node's status
+    /// will list. Events tell the pods whether attaching succeeded or failed.
     fn sync_attachment(
         &mut self,
         view: &NodeState,
@@ -212,8 +216,9 @@ impl Plan {
         self.requeue_at(since + ATTACH_TIMEOUT * (periods + 1));
     }
 
-    /// Plans to detach the volumes that no pod needs. A volume that is still mounted stays attached for as long as the node may still
-    /// report that it has unmounted it.
+    /// Plans to detach the volumes that no pod on the node needs. A volume that is still mounted stays attached until the node reports that
+    /// it has unmounted it. It is detached by force if the node is out of service, or, if that is enabled, when the node is not ready and a
+    /// timeout has passed.
     fn release(&mut self, view: &NodeState, memory: &mut ReconcilerState) {
         let spoken = view.node.as_deref().filter(|node| has_spoken(node));
         let mounted = spoken.map(mounted);
@@ -288,7 +293,8 @@ impl Plan {
         self.record(needed, attachment, occasion, EventType::Warning, recorded);
     }
 
-    /// Plans an event for each pod that needs the volume, once per `occasion`.
+    /// Adds an Event to the plan for each pod that needs the volume. `occasion` names what has happened to the attachment, and is part of
+    /// the key that keeps a pod from getting the same Event twice.
     fn record(
         &mut self,
         needed: &DesiredVolume,

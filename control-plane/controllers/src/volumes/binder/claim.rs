@@ -54,7 +54,8 @@ pub(super) struct View {
 pub(super) enum Step {
     /// Bind the claim to this volume.
     Bind(Arc<PersistentVolume>),
-    /// Nothing can be done until something changes.
+    /// The claim cannot be bound until something in the cluster changes. The variant holds the Event to record on the claim, if there is
+    /// one.
     Wait(Option<VolumeEvent>),
     /// Update the claim to this state. The next step is decided after that write.
     Change(Box<PersistentVolumeClaim>),
@@ -84,7 +85,8 @@ pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
     }
 }
 
-/// Returns the claim's former volume, if an undo has restored the claim with its UID while that volume is being deleted.
+/// Returns the volume that the claim was bound to before the claim was deleted, if that volume is still being deleted. This case occurs
+/// when an undo has restored the claim with its old UID.
 fn former_volume<'a>(
     claim: &PersistentVolumeClaim,
     view: &'a View,
@@ -124,7 +126,7 @@ fn keep(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -
     }
 }
 
-/// Decides the step for a claim that requests a specific volume by name.
+/// Decides what the binder does next for a claim that requests a specific volume by name: bind the claim to that volume, or wait.
 fn take_named(
     claim: &PersistentVolumeClaim,
     name: &str,
@@ -149,7 +151,7 @@ fn take_named(
     }
 }
 
-/// Decides the step for a claim that accepts any matching volume.
+/// Decides what the binder does next for a claim that names no volume and so accepts any that matches.
 fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
     let waits = view
         .class

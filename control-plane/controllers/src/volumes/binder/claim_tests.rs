@@ -170,7 +170,7 @@ fn the_storage_class_decides_who_provisions_a_volume_and_when() {
 }
 
 #[test]
-fn a_pending_claim_names_the_pods_that_it_waits_for() {
+fn event_of_a_pending_claim_names_the_pods_that_must_be_scheduled_first() {
     let pods = |names: &[&str]| {
         let pod = |name: &&str| Arc::new(read(json!({"metadata": {"name": name}})));
         names.iter().map(pod).collect::<Vec<Arc<Pod>>>()
@@ -188,7 +188,7 @@ fn a_pending_claim_names_the_pods_that_it_waits_for() {
 /// Checks that a volume is provisioned or chosen for the node of a pod that already has one. The scheduler never sees such a pod, so
 /// nothing else would select the node for its volume.
 #[test]
-fn an_already_placed_pod_determines_the_node_of_its_volume() {
+fn claim_of_an_already_scheduled_pod_gets_a_volume_on_the_node_of_that_pod() {
     let view = |provisioner: &str, volumes: Vec<Arc<PersistentVolume>>| View {
         class: class("WaitForFirstConsumer", provisioner),
         node: Some(Arc::new(read(
@@ -285,7 +285,7 @@ fn a_restored_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
 }
 
 #[test]
-fn a_selector_restricts_the_search_but_not_a_volume_that_the_claim_names() {
+fn claim_selector_filters_candidate_volumes_but_is_ignored_if_volume_name_is_set() {
     let selector = json!({"matchLabels": {"tier": "gold"}});
     let view = View {
         named: Some(volume("v", json!({}))),

@@ -20,7 +20,8 @@ pub(super) fn phase(claim: &PersistentVolumeClaim) -> &str {
 
 /// Returns the claim's status for `new_phase`, or `None` if it already has that status.
 ///
-/// Size and attributes are those of the volume at the moment of binding. From then on they show what a resizer has done.
+/// The capacity and the volume attributes class in the status are copied from `volume` at the moment of binding. Afterwards they are left
+/// as they are, because a resizer updates them.
 pub(super) fn changed(
     claim: &PersistentVolumeClaim,
     new_phase: &str,

@@ -1,4 +1,5 @@
-//! The triggers that queue claims and volumes for the binder. Nothing is polled, except to renew Events.
+//! The informer event handlers that queue claims and volumes for the volume binder. The only periodic work is to record the Events of
+//! pending claims again before they expire.
 
 use std::convert::Infallible;
 use std::time::Duration;

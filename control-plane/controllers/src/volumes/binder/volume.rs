@@ -13,8 +13,8 @@ pub(super) const BOUND: &str = "Bound";
 pub(super) const RELEASED: &str = "Released";
 pub(super) const FAILED: &str = "Failed";
 
-/// The finalizer on volumes that kube-controller-manager deletes itself. Nothing here does that, so it is removed from volumes that were
-/// migrated from such a cluster.
+/// The finalizer that kube-controller-manager puts on the PersistentVolumes whose storage it deletes itself. Xebec's controllers never
+/// delete storage in that way, so they remove the finalizer from volumes that were migrated from a cluster with kube-controller-manager.
 const OWN_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -30,7 +30,8 @@ pub(super) enum Step {
     VolumeMismatch,
 }
 
-/// Decides the next step for a volume. `claim` is the claim to which the volume is bound, if that exists.
+/// Decides what the binder does next with a PersistentVolume, such as changing its phase, releasing it or unbinding it. `claim` is the
+/// claim to which the volume is bound, if that claim exists.
 pub(super) fn next_step(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Step {
     let reference = storage::claim_ref(volume);
     if reference.is_none_or(|r| r.uid.as_deref().unwrap_or_default().is_empty()) {
@@ -52,7 +53,8 @@ fn is_provisioned(volume: &PersistentVolume) -> bool {
     volume.annotation(storage::PROVISIONED_BY).is_some()
 }
 
-/// Returns the Events for a volume and for the claim that it is reserved for but does not match.
+/// Returns two warning Events for a volume that is reserved for a claim with a different `volumeMode`. The first is for the volume, and the
+/// second is for the claim.
 pub(super) fn mismatch_events(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,

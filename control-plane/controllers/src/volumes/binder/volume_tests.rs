@@ -10,7 +10,7 @@ fn volume(spec: Value, annotations: Value) -> PersistentVolume {
 }
 
 #[test]
-fn a_volumes_next_step_depends_on_the_state_of_its_claim() {
+fn volume_becomes_available_bound_released_or_unbound_according_to_its_claim() {
     let check = |spec: Value, marks: Value, claim: Option<Value>, expect: Step| {
         let claim =
             claim.map(|spec| serde_json::from_value(json!({"spec": spec})).expect("a claim"));
@@ -92,7 +92,7 @@ fn a_volume_reserved_by_a_user_stays_reserved_after_unbinding() {
 }
 
 #[test]
-fn only_the_pv_controller_finalizer_is_removed() {
+fn binder_removes_its_own_finalizer_from_a_volume_and_keeps_those_of_others() {
     let mut volume = volume(json!({}), json!({}));
     assert_eq!(without_own_finalizer(&volume), None);
     let finalizers = [

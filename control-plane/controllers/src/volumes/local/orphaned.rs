@@ -1,5 +1,6 @@
-//! Reports orphaned volumes, which hold data but have no PersistentVolume: they are newer than a restored snapshot, or were retained and
-//! forgotten. They use space, so their Node gets a warning. Nothing is deleted.
+//! Reports orphaned local volumes, which hold data but have no PersistentVolume. Such a volume was created after the snapshot from which
+//! the cluster was restored, or was retained and then forgotten. Orphaned volumes use disk space, so their Node gets a warning. Nothing is
+//! deleted.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -15,7 +15,8 @@ use crate::error::Outcome;
 use crate::support::{Meta, is_ready_node};
 
 impl Local {
-    /// Registers the handlers that queue a claim when it appears, when its volume changes, or when its node reports different kept volumes.
+    /// Registers the event handlers that queue a claim, so that its deleted volume can be restored. A claim is queued when it appears and
+    /// when its volume changes. It is also queued when its node reports a change in the deleted volumes whose data the node still keeps.
     pub(super) fn wake_for_restores(&self) {
         let keys = self.queue.clone();
         self.claims.on_change(move |change| {
@@ -127,7 +128,8 @@ impl Local {
     }
 }
 
-/// Returns whether the node is Ready and either was not before, or its agent now reports different kept or used volumes.
+/// Returns whether a Node update matters for restoring local volumes. That is the case if the node is Ready, and it either was not Ready
+/// before or its agent now reports a different list of retained or used volumes.
 pub(super) fn has_news(old: &Node, new: &Node) -> bool {
     let differs = |name: &&str| old.annotation(name) != new.annotation(name);
     is_ready_node(new) && (!is_ready_node(old) || [local::KEPT, local::USED].iter().any(differs))

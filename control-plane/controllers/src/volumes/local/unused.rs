@@ -76,7 +76,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn unused_volume_is_kept_while_a_claim_may_still_get_it() {
+    fn unused_local_volume_is_kept_while_its_claim_is_unbound_and_has_not_selected_another_node() {
         let check = |uid: &str, node: Value, volume: Value, expect: bool| {
             let claim = json!({
                 "metadata": {"name": "c", "uid": uid, "annotations": {storage::SELECTED_NODE: node}},

@@ -17,7 +17,8 @@ impl FieldSet {
         entries.collect::<Option<_>>().map(FieldSet::new)
     }
 
-    /// Writes the text of [`FieldSet::to_json`]. `is_member` says whether the set's parent field is a member itself.
+    /// Writes this set to `out` as the JSON text of [`FieldSet::to_json`]. This set holds the children of one field. `is_member` says
+    /// whether that field itself is in the enclosing set too, which is written as the entry `".":{}`.
     pub(in crate::apply) fn write(&self, is_member: bool, out: &mut Vec<u8>) {
         let mut before: &[u8] = if is_member { b"\".\":{}," } else { b"" };
         out.push(b'{');

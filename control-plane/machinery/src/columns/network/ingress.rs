@@ -97,7 +97,7 @@ mod tests {
     use crate::columns::check::check;
 
     #[test]
-    fn ingress_rows_show_the_expected_cells() {
+    fn ingress_table_rows_show_hosts_and_addresses_and_ingress_class_rows_show_the_controller() {
         check(
             &INGRESS,
             json!({"metadata": {}, "spec": {"tls": [{}], "rules": [{"host": "a"}, {}, {"host": "b"}]},

@@ -23,7 +23,8 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Words the error like upstream's conversion from a map to a struct, which patched objects go through.
+    /// Returns the error's message in the wording of upstream's conversion from a map to a Go struct. Upstream runs that conversion on
+    /// patched objects, so their errors have this wording.
     pub fn conversion_message(&self) -> String {
         let Self::Mismatch { value, go_type, .. } = self else {
             return self.to_string();

@@ -125,7 +125,7 @@ fn unknown_fields_are_pruned_and_reported() {
 }
 
 #[test]
-fn partial_decoding_keeps_every_field_that_is_set() {
+fn decoding_of_a_partial_object_keeps_fields_that_are_set_to_empty_false_or_null() {
     let mut value =
         json!({"metadata": {"labels": {}}, "spec": {"hostNetwork": false, "nodeName": null}});
     let stated = value.clone();

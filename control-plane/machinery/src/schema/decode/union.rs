@@ -6,8 +6,8 @@ use super::{DecodeError, Decoder};
 use crate::schema::{Definition, Type};
 
 impl Decoder<'_> {
-    /// Decodes a free-form value. A value that may be a schema is decoded as one, and its unknown fields are dropped silently, as
-    /// upstream's custom decoders do.
+    /// Decodes a free-form value. If its type is one of the unions `JSONSchemaPropsOr…`, a JSON schema in it is decoded as
+    /// `JSONSchemaProps`. Unknown fields of that schema are dropped silently, as upstream's custom decoders do.
     pub(super) fn union(
         &mut self,
         definition: &Definition,

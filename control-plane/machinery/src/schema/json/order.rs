@@ -63,7 +63,7 @@ impl Positions {
     }
 }
 
-/// A visitor that walks the JSON value at a path and records the positions of its strict errors.
+/// A visitor that walks the JSON value at a path, and records the positions in the document of its unknown and duplicate fields.
 struct Walk<'a>(&'a mut Positions, &'a str);
 
 impl<'de> DeserializeSeed<'de> for Walk<'_> {

@@ -43,7 +43,8 @@ impl Request<'_> {
 
 /// A concrete device request: either `exactly` or one entry of `firstAvailable`.
 pub struct Wanted<'a> {
-    /// The name of the claim's top-level request that this concrete request belongs to.
+    /// The name of the entry in the claim's `requests` that this request comes from. For a subrequest in `firstAvailable`, it is the name
+    /// of the enclosing request.
     parent: &'a str,
     /// The full name: `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,
@@ -120,13 +121,13 @@ pub struct Candidate<'a> {
 
 /// The value that a device has for the attribute that one of the claim's constraints names.
 pub struct Constrained<'a> {
-    /// The index of the constraint in the claim.
+    /// The index of the constraint in the ResourceClaim's list of device constraints.
     pub constraint: usize,
     pub must_differ: bool,
     pub value: DeviceValue<'a>,
 }
 
-/// Whether a device can serve a request.
+/// The result of checking whether a device can be allocated for a device request.
 enum Suits<'a> {
     Yes(Candidate<'a>),
     /// The request selects the device, but the device is not available.
@@ -382,7 +383,8 @@ fn consumption<'a>(
     })
 }
 
-/// Returns the device's values of the attributes that the claim's constraints refer to, or `None` if it lacks one.
+/// Returns the value that the offered device has for each attribute that a constraint of the claim names. Only the constraints that apply
+/// to the request `wanted` count. Returns `None` if the device lacks one of these attributes.
 fn constrained<'a>(
     claim: &ResourceClaim,
     wanted: &Wanted<'_>,

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capacity_can_be_requested_by_its_full_name() {
+    fn device_capacity_can_be_requested_with_or_without_the_drivers_domain_prefix() {
         features::set(features::Features::of(features::KubernetesVersion::V1_37));
         let device = json!({"name": "d", "capacity": {"memory": {"value": "8Gi"}}});
         let device: Device = serde_json::from_value(device).unwrap();

@@ -105,8 +105,8 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
     all
 }
 
-/// Returns a selector for the nodes that can use all picked devices, or `None` if every node can. It relies on the node selector of a
-/// ResourceSlice or a device having only one term.
+/// Returns a selector for the nodes that can use all of the allocated devices in `picks`, or `None` if every node can. It assumes that the
+/// node selector of a ResourceSlice or of a device has only one term.
 fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
     let (mut expressions, mut fields) = (Vec::new(), Vec::new());
     for offer in picks.iter().map(|pick| pick.candidate.offer) {

@@ -14,7 +14,7 @@ pub struct Pick<'a> {
     pub claim: usize,
     pub alternative: &'a Alternative<'a>,
     pub candidate: &'a Candidate<'a>,
-    /// Whether this is the first pick of its device, and therefore consumes the device's counters.
+    /// Whether this is the first time that the search has chosen this device. Only the first choice consumes the device's counters.
     is_first: bool,
 }
 
@@ -144,7 +144,8 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Tries to pick a candidate. Returns `None` if it is incompatible with the earlier picks.
+    /// Tries to allocate the device `candidate` for one alternative of a request of the claim with the index `claim`. Returns `None` if
+    /// that is incompatible with the devices that the search has already chosen.
     fn pick(
         &self,
         claim: usize,

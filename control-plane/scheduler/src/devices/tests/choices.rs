@@ -18,7 +18,7 @@ fn on_numa(nodes: &[i64]) -> Value {
 }
 
 #[tokio::test]
-async fn selectors_choose_devices_and_their_errors_fail_the_pod() {
+async fn cel_selectors_choose_devices_and_an_evaluation_error_fails_the_pods_scheduling() {
     let mut world = World::new();
     world.slice("s", on_numa(&[0, 1, 1]));
     let second = only(selecting("device.attributes['example.com'].numa == 1"));
@@ -88,7 +88,7 @@ async fn allocation_mode_all_needs_a_complete_pool_of_free_devices_unless_admin_
 }
 
 #[tokio::test]
-async fn first_available_allocates_the_first_subrequest_that_fits_any_node_with_its_config() {
+async fn first_available_uses_the_first_subrequest_that_fits_a_node_and_records_only_its_config() {
     let mut world = World::new();
     let opaque = json!({"driver": "example.com", "parameters": {}});
     world.class("gpu", json!({"config": [{"opaque": opaque}]}));

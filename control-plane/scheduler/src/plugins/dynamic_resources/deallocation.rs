@@ -1,4 +1,5 @@
-//! The PostFilter of DynamicResources. If a pod fits on no node, it deallocates the devices that keep the pod off otherwise feasible nodes.
+//! The PostFilter of DynamicResources. If a pod fits on no node, it deallocates those of the pod's ResourceClaims whose allocated devices
+//! are not available on nodes that would otherwise fit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,8 +137,8 @@ pub fn without_finalizer(claim: &ResourceClaim) -> ResourceClaim {
     changed
 }
 
-/// Deletes the pod's claim for extended resources. The claim is removed from the pod's status first, because the next node may serve the
-/// pod with a device plugin.
+/// Deletes the ResourceClaim that the scheduler created for the pod's extended resources. The claim is removed from the pod's status first,
+/// because the node that is chosen next may provide these resources through a device plugin, without a claim.
 async fn delete(
     client: Client,
     pod: Arc<PodInfo>,

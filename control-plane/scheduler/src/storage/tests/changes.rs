@@ -1,4 +1,5 @@
-//! Tests of the bindings assumed for other pods, and of which pods a storage change wakes.
+//! Tests of the volume bindings that the scheduler has assumed for other pods, and of which pending pods are retried after a change to a
+//! storage object.
 
 use super::*;
 use crate::storage::changes::Requeue;

@@ -180,7 +180,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn no_volume_gets_two_claims_and_no_assumed_binding_is_left(
+    fn random_steps_never_bind_two_claims_to_one_volume_or_leak_an_assumed_binding(
         steps in proptest::collection::vec((0u8..8, 0usize..64), 1..120)
     ) {
         let mut world = World::new();

@@ -67,7 +67,7 @@ proptest! {
 /// Checks that `anyOf`, `oneOf`, `allOf` and `not` are evaluated on the whole of a changed object, including its unchanged fields. The
 /// expected results are those of kube-apiserver 1.36.
 #[test]
-fn any_of_one_of_all_of_and_not_check_the_unchanged_fields_of_a_changed_object_too() {
+fn ratcheting_does_not_skip_unchanged_fields_under_any_of_one_of_all_of_or_not() {
     let small = |name: &str| json!({"properties": {name: {"maximum": 1}}});
     let both = json!([small("a"), small("b")]);
     let pairs = [(0, 0), (0, 1), (0, 2), (2, 0), (2, 1), (2, 2)];

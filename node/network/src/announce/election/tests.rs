@@ -1,4 +1,4 @@
-//! Tests of the election of address holders on a simulated link.
+//! Tests the election that decides which node announces each IP address, with simulated nodes on one network link.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn node_loses_its_address_only_if_it_stays_in_a_worse_condition_than_another_node() {
+fn pool_address_moves_only_if_its_node_stays_less_healthy_than_another_node() {
     use Condition::*;
     // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
     let table: [&[(u32, [Condition; 2], u64)]; 6] = [
@@ -143,7 +143,8 @@ fn node_loses_its_address_only_if_it_stays_in_a_worse_condition_than_another_nod
     }
 }
 
-/// Returns the election of a node that is the only candidate for one address.
+/// Creates the election state of a node that is the only candidate for announcing one address, and returns it with that address and the
+/// current time. `had_holder` says whether any node has recently advertised the address.
 fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
     let (now, address) = (Instant::now(), IpAddr::from([192, 0, 2, 1]));
     let mut node = Election::new(7, now);
@@ -151,8 +152,11 @@ fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
     (node, address, now)
 }
 
-/// Simulates one minute of a node's election for an address. Each probe that `is_lost` does not drop gets the reply `reply` after `delay`.
-/// Returns whether the node ever took the address.
+/// Simulates one minute of the election in which a node decides whether to take a load balancer address, and returns whether the node ever
+/// took it. `had_holder` says whether some node has held the address before.
+///
+/// The node sends probes to learn whether the address is in use. `is_lost` gets each probe's number and says whether the probe is lost. For
+/// every other probe, `reply` is called after `delay` to deliver the answer.
 fn is_taken(
     had_holder: bool,
     delay: Duration,
@@ -188,7 +192,7 @@ fn election_never_takes_the_address_of_a_host_that_answers_probes_slowly_on_a_lo
 }
 
 #[test]
-fn a_holder_that_answers_probes_keeps_its_address_without_advertisements() {
+fn node_does_not_take_an_address_whose_holder_stops_advertising_but_still_answers_probes() {
     assert!(!is_taken(true, TICK, |_| false, Election::holder_responded));
     let is_lost = |probe| probe % 3 == 0;
     assert!(!is_taken(true, TICK, is_lost, Election::holder_responded));

@@ -34,8 +34,8 @@ impl Kubernetes {
         Ok(Kubernetes { domains })
     }
 
-    /// Looks a name up as a cluster name, under the cluster's own `domain` or one of the additional domains. The targets of SRV records
-    /// stay in `domain`.
+    /// Resolves `name` from the cluster's DNS records. The name may be under the cluster's own `domain`, or under one of the additional
+    /// domains that the `kubernetes` directive lists. In both cases, the targets of SRV records in the answer are names under `domain`.
     pub(super) fn answer(
         &self,
         name: &Name,

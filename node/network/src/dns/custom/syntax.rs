@@ -5,7 +5,8 @@
 /// The deepest that blocks may be nested.
 const MAX_DEPTH: usize = 8;
 
-/// The words of one line, and the block that follows them.
+/// One directive of a CoreDNS configuration: its name and arguments, which are on one line, and the directives in the block that follows
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Directive {
     pub(super) line: usize,

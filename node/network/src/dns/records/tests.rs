@@ -184,7 +184,7 @@ fn headless_service_names_resolve_to_their_endpoints() {
 }
 
 #[test]
-fn single_endpoints_have_their_own_dns_records() {
+fn each_endpoint_of_a_service_has_its_own_dns_records() {
     check(
         "6.0.42.10.in-addr.arpa.",
         RecordType::PTR,

@@ -72,7 +72,8 @@ struct Client {
     tcp: SocketAddr,
 }
 
-/// Serves Services of the namespace `ns`, with these directives in the main block.
+/// Starts a DNS server on `address` that knows `services` in the namespace `ns`, and returns a client for it. `directives` are Corefile
+/// directives for the main server block, as an `.override` entry of `coredns-custom` gives them.
 fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &str) -> Client {
     let settings = Settings {
         addresses: vec![address],
@@ -293,7 +294,7 @@ async fn dns_server_copies_the_dnssec_ok_bit_and_answers_a_truncated_query_with_
 }
 
 #[tokio::test]
-async fn a_client_over_tcp_is_served_by_a_resolver_without_tcp() {
+async fn query_over_tcp_is_answered_even_if_the_upstream_resolver_supports_only_udp() {
     let udp = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
     let directives = format!("forward . {}", udp.local_addr().expect("an address"));
     tokio::spawn(async move {

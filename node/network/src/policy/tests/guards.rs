@@ -113,7 +113,7 @@ fn policies_also_apply_to_frames_that_the_bridge_forwards_directly_between_pods(
 }
 
 #[test]
-fn neighbor_discovery_resolves_only_the_assigned_addresses_of_a_pod() {
+fn under_a_network_policy_a_pod_cannot_claim_an_ip_or_mac_address_that_is_not_its_own() {
     if !can_run() {
         return;
     }

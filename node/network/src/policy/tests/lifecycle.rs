@@ -13,7 +13,7 @@ fn tables(node: &Node) -> usize {
 }
 
 #[test]
-fn policies_apply_as_soon_as_a_pod_is_admitted_and_it_inherits_nothing_from_a_former_pod() {
+fn policies_apply_once_a_pod_is_admitted_and_no_access_carries_over_from_an_earlier_pod() {
     if !can_run() {
         return;
     }

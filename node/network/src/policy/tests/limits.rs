@@ -1,5 +1,5 @@
-//! Tests that the rules stay small when any two dimensions of a namespace's policies grow together, and that other namespaces keep their
-//! rules.
+//! Tests that the nftables rules stay small when two lists in a namespace's NetworkPolicies, such as peers and ports, are both large. Also
+//! tests that other namespaces keep their rules in that case.
 
 use super::*;
 use crate::policy::cluster::Cluster;

@@ -44,7 +44,7 @@ impl Names {
     }
 }
 
-/// The chain of a host port.
+/// Returns the name of the iptables chain for a host port.
 pub(super) fn host_port(port: &HostPort) -> String {
     format!("KUBE-HP-{}", hash(&format!("{port:?}")))
 }

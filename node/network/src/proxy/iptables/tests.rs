@@ -47,7 +47,7 @@ fn check(
 }
 
 #[test]
-fn cluster_ip_with_affinity_renders_the_expected_chains() {
+fn iptables_rules_for_session_affinity_send_a_recent_client_to_the_same_endpoint() {
     check(
         json!({"clusterIP": "10.43.0.5", "sessionAffinity": "ClientIP", "ports": [{"name": "p80", "port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],
@@ -114,7 +114,7 @@ fn load_balancer_with_local_policy_and_source_ranges_gets_the_expected_iptables_
 }
 
 #[test]
-fn service_without_endpoints_and_a_host_port_render_the_expected_chains() {
+fn iptables_rules_reject_a_service_without_endpoints_and_forward_a_host_port_to_its_pod() {
     let host_port = HostPort {
         host_ip: None,
         host_port: 5140,

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_left_by_a_previous_run_are_replaced() {
+    fn iptables_chains_left_by_a_previous_run_are_rewritten_or_deleted() {
         let saved = "# Generated\n*nat\n:PREROUTING ACCEPT [0:0]\n:KUBE-SVC-A - [0:0]\n:KUBE-SVC-B - [0:0]\n:DOCKER - [0:0]\n\
                      -A PREROUTING -j KUBE-SERVICES\nCOMMIT\n*mangle\n:KUBE-SVC-C - [0:0]\nCOMMIT\n";
         let new = tables(&[("KUBE-SVC-A", &["-j RETURN"])]);

@@ -152,7 +152,7 @@ impl DualStack {
         }
     }
 
-    /// Whether the outsider's connection gets no response at all.
+    /// Returns whether a TCP connection to `to` from a client outside the cluster times out without any response.
     fn is_dropped(&self, to: String) -> bool {
         let to: SocketAddr = to.parse().expect("address");
         let tried = self
@@ -228,7 +228,7 @@ fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
 }
 
 #[test]
-fn udp_clients_follow_endpoint_changes_in_both_ip_families() {
+fn existing_udp_flows_move_to_the_new_endpoint_in_both_ip_families() {
     each_mode(|node| {
         let udp = json!({"ports": [{"port": 80, "protocol": "UDP"}]});
         let clients = BOTH.map(|family| {
@@ -301,7 +301,7 @@ fn load_balancer_addresses_work_in_both_ip_families() {
 }
 
 #[test]
-fn shared_external_ip_goes_to_the_next_service_when_its_owner_is_deleted() {
+fn external_ip_of_two_services_goes_to_the_other_when_the_one_that_serves_it_is_deleted() {
     each_mode(|node| {
         let spec = json!({"externalIPs": BOTH.map(|family| family.pool), "ports": [{"port": 80}]});
         node.serve(spec.clone(), Value::Null, &[1]);

@@ -1,4 +1,4 @@
-//! Tests that the state of the data path survives a restart of the agent.
+//! Tests that the service proxy's state in the kernel, such as session affinity, survives a restart of the agent.
 
 use super::*;
 
@@ -14,7 +14,8 @@ fn pods_of_clients(testbed: &Testbed) -> Vec<usize> {
     CLIENTS.map(pod_of).collect()
 }
 
-/// Starts a new proxy with two Services: the one with session affinity, and one without.
+/// Simulates a restart of the service proxy: creates a new proxy and applies the rules for two Services, one with session affinity and one
+/// without. `pods` are the indexes of the test pods that are the endpoints of both.
 fn restart(testbed: &Testbed, pods: &[usize]) {
     let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
     let mut state = services(&sticky, pods);

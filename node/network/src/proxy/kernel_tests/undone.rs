@@ -67,7 +67,8 @@ struct Agent {
     _stop: DropGuard,
 }
 
-/// Starts the agent's network tasks with no master responding, so Services and nodes come from the checkpoints.
+/// Starts the agent's network tasks while no master responds, so that the tasks get the Services and nodes from the state that the agent
+/// has saved on disk.
 fn start(testbed: &Testbed) -> Agent {
     let (config, mode) = (testbed.network.clone(), testbed.mode);
     let devices = json!({"result": {"interfaces": [{"name": "veth0"}, {"name": "veth1"}, {"name": "veth2"}]}});

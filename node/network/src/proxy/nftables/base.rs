@@ -78,7 +78,8 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     }
 }
 
-/// Adds the chains that masquerade the source address of some packets.
+/// Adds the chains that mark packets for masquerading, and that masquerade them. Hairpin packets, and packets that were forwarded from an
+/// IPv4 loopback client by DNAT, are masqueraded too.
 fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, mark) = (config.family().nft(), format!("{MASQUERADE_MARK:#x}"));
     set.fixed_chain(
@@ -143,9 +144,10 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
 
 /// Adds rules that exempt the host's queries to the cluster DNS from connection tracking.
 ///
-/// kube-proxy's nftables mode drops a host's new connections to addresses in the service CIDR that it does not serve, such as that of the
-/// cluster DNS. An untracked packet never counts as a new connection, so it passes. Queries that are redirected to another address stay
-/// tracked, because they need it. The agent's own probes are not redirected.
+/// If kube-proxy runs in nftables mode, it drops the host's new connections to addresses in the service CIDR that it does not serve, such
+/// as the address of the cluster DNS. An untracked packet never counts as a new connection, so it is not dropped. Queries that are
+/// redirected to another address stay tracked, because the redirection needs connection tracking. The agent's own DNS probes are never
+/// redirected, and so are always untracked.
 fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
     let (ip, loopback) = (IpFamily::of(dns).nft(), IpFamily::of(dns).loopback());
     let untracked = [

@@ -28,8 +28,8 @@ enum Owner {
 pub(in crate::proxy) struct Table {
     chain_users: HashMap<String, usize>,
     set_users: HashMap<String, usize>,
-    /// The elements that each owner wants in the table's sets. For each set name, it maps an element's key and its owner to the element's
-    /// value.
+    /// The elements that each owner, such as a Service or the host ports, wants in the nftables table's sets. For each set name, it maps
+    /// the pair of an element's key and its owner to the element's value.
     claims: HashMap<String, BTreeMap<(String, Owner), String>>,
 }
 

@@ -218,7 +218,7 @@ impl Node {
         self.published.borrow().as_ref()?.broken.clone()
     }
 
-    /// Waits until probing has reached a result for every path.
+    /// Waits until this node has finished probing the network paths to the other nodes, and has saved the results.
     pub(super) fn settles(&self) {
         let saved = self.config.agent_dir.join("network/paths.json");
         let is_settled = || {
@@ -232,7 +232,8 @@ impl Node {
         eventually("probes are answered", is_settled, || self.shown());
     }
 
-    /// Waits until this node's pod has exchanged data with the pod of `other`, in each IP family and from its own address.
+    /// Waits until this node's pod has exchanged data with the pod of `other` in each IP family, and the other pod has seen the sender's
+    /// pod IP as the source address.
     pub(super) fn reaches(&self, other: &Node) {
         for (from, to) in self.pod_ips.iter().zip(&other.pod_ips) {
             let state = || {

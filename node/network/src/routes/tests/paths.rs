@@ -1,4 +1,4 @@
-//! Pods reach each other over networks of every kind, with real packets.
+//! Tests, with real packets, that pods on different nodes reach each other over every kind of network between the nodes.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -174,7 +174,7 @@ fn probes_select_the_external_address_when_the_internal_address_is_unreachable()
 }
 
 #[test]
-fn node_that_answers_no_probes_keeps_a_direct_route_without_a_tunnel() {
+fn peer_that_answers_no_probes_is_reached_by_a_direct_route_and_no_tunnel_is_created() {
     let Some(cluster) = Cluster::new(Backend::Vxlan, V4) else {
         return;
     };

@@ -1,5 +1,5 @@
-//! The Service cache during an outage: the masters' last state is set aside, and readers see it with the endpoints that the node computes
-//! itself.
+//! The Service cache while no master is reachable. The last state that was received from the masters is kept separately. Readers see a copy
+//! of it in which this node's endpoints are the ones that the node computes itself.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ impl ServiceCache {
         }
     }
 
-    /// Whether a master has listed Services and slices in this run of the agent.
+    /// Returns whether the agent has received the full lists of Services and EndpointSlices from a master since it started.
     pub fn is_listed(&self) -> bool {
         self.progress.borrow().is_listed()
     }

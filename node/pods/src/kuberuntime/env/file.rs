@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_regular_files_inside_the_volume_are_read() {
+    fn env_file_is_read_only_if_it_is_a_regular_file_inside_its_volume() {
         let directory = tempfile::tempdir().unwrap();
         let (volume, outside) = (directory.path().join("v"), directory.path().join("outside"));
         std::fs::create_dir(&volume).unwrap();

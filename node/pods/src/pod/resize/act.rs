@@ -19,7 +19,8 @@ use super::{
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 impl Worker {
-    /// Requests the allocation of the resources in the current spec. Returns the pod with the resources that are allocated to it.
+    /// Asks the node to allocate the resources in the pod's current spec, as needed for an in-place resize. Returns a copy of the pod whose
+    /// spec holds the resources that are actually allocated to it.
     pub(in crate::pod) async fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
         let (allocation, pending) = self.deps.allocations.allocate(pod);
         let generation = pod.metadata.generation.unwrap_or(0);

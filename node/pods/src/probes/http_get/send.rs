@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_speaks_only_http2_gets_the_host_as_the_authority() {
+    async fn http2_probe_sends_the_host_in_the_authority_pseudo_header() {
         let (client, server) = tokio::io::duplex(1 << 16);
         let echo = hyper::service::service_fn(|request: http::Request<Incoming>| async move {
             Response::builder()

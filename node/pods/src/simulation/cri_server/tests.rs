@@ -46,7 +46,7 @@ async fn exec_probe_times_out_if_its_command_keeps_its_output_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reset_connection_gives_unavailable_and_not_found_counts_as_success_only_for_stop_calls() {
+async fn cri_client_maps_a_reset_to_unavailable_and_ignores_not_found_when_stopping() {
     let cri = serve(|_, _| ready(Outcome::Reset));
     assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Unavailable, 0));
     let cri = serve(|_, _| ready(Outcome::Error(Status::not_found(""))));
@@ -57,7 +57,7 @@ async fn reset_connection_gives_unavailable_and_not_found_counts_as_success_only
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_network_error_lasts_only_while_the_runtime_reports_it() {
+async fn network_not_ready_error_is_cleared_once_the_runtime_stops_reporting_it() {
     let end = Instant::now() + Duration::from_secs(1000);
     let client = serve(move |_, _| {
         let conditions = vec![cri::RuntimeCondition {

@@ -59,7 +59,8 @@ impl Claim {
         Ok(claim)
     }
 
-    /// The prepared devices of one request or of all, with their drivers.
+    /// Returns the claim's prepared devices, each with the name of its driver. If `request` names one of the claim's device requests, only
+    /// the devices for that request are returned.
     pub(super) fn devices(&self, request: Option<&str>) -> Vec<(String, Device)> {
         // A subrequest is `REQUEST/SUBREQUEST`.
         let is_asked = |name: &String| name.split('/').next() == request || request.is_none();

@@ -214,7 +214,8 @@ impl Driver {
         }
     }
 
-    /// Applies a change to the health reports. A report that only repeats the previous one wakes no pod.
+    /// Applies `change` to the driver's reports of device health. It notifies the pods' workers only if a device was added or removed, or
+    /// its health has changed.
     fn update_reports(&self, change: impl FnOnce(&mut Reports)) {
         let mut reports = self.reports.lock();
         let before = reports.clone();
@@ -229,7 +230,8 @@ impl Driver {
     }
 }
 
-/// Returns the method that streams the health of devices, for a driver that has registered `services`. Both versions have the same messages.
+/// Returns the path of the gRPC method that streams the health of devices: that of `v1` if the driver has registered it in `services`, and
+/// otherwise that of `v1alpha1`. Both API versions have the same messages.
 fn health_method(services: &[String]) -> &'static str {
     if services.iter().any(|name| name == "v1.DRAResourceHealth") {
         "/v1.DRAResourceHealth/NodeWatchResources"

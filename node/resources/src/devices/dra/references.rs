@@ -10,7 +10,7 @@ use node_core::spec;
 
 use super::ClaimError;
 
-/// A claim of the pod.
+/// A pod's reference to a ResourceClaim.
 pub(super) struct Reference<'a> {
     /// The name of the ResourceClaim object.
     pub(super) name: &'a str,

@@ -134,7 +134,7 @@ async fn error(dra: &Dra, pod: &Pod) -> String {
 }
 
 #[tokio::test]
-async fn a_shared_claim_is_prepared_once_in_each_boot_and_unprepared_after_its_last_pod() {
+async fn shared_claim_is_prepared_once_per_node_boot_and_unprepared_when_no_pod_uses_it() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (pod("1", "shared"), pod("2", "shared"));
     let dra = agent(directory.path(), "boot");

@@ -179,7 +179,7 @@ mod tests {
     const GPU: &str = "example.com/gpu";
     /// The names of the test pod's containers, in the order of their start.
     const CONTAINERS: [&str; 5] = ["init", "sidecar", "late-init", "app", "other-app"];
-    /// The largest sets of the test pod's containers that can run at the same time.
+    /// The groups of the test pod's containers that run at the same time, one group for each stage of the pod's life.
     const STAGES: [&[&str]; 3] = [
         &["init"],
         &["sidecar", "late-init"],
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_keeps_its_healthy_devices_and_the_plugin_chooses_the_rest() {
+    fn container_keeps_its_healthy_devices_and_gets_further_ones_by_the_plugins_preference() {
         let (mut all, first, second) = (Assignments::default(), pod(0), pod(1));
         let preferred = ["3", "unknown", "3", "2"].map(String::from);
         let mut assign = |pod, healthy| all.assign(request(pod, "app", 2), &healthy, &preferred);
@@ -270,7 +270,8 @@ mod tests {
             }
         }
 
-        /// Checks that a pod needs no more devices than its effective request. Otherwise a pod that the scheduler has placed might not fit.
+        /// Checks that all containers of a pod get their devices if the node has as many as the pod's effective request, which is the
+        /// amount that the scheduler counts for the pod. Otherwise a pod that the scheduler has placed might not fit.
         #[test]
         fn devices_can_be_assigned_to_all_containers_if_the_pods_effective_request_is_available(counts in prop::array::uniform5(0..4usize)) {
             let [init, sidecar, late_init, app, other] = counts;

@@ -18,7 +18,8 @@ use super::AllocateError;
 use super::assignments::{Candidates, Ids};
 use crate::devices::RunOptions;
 
-/// How long a plugin that registers may take to listen, and then to respond.
+/// The timeout for connecting to the socket of a device plugin that has just registered. The same timeout then applies to the plugin's
+/// response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_RETRY: Duration = Duration::from_millis(100);
 /// The timeout of a plugin's `Allocate` call. The kubelet has no limit here, and admits no other pod meanwhile.

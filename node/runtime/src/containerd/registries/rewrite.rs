@@ -1,5 +1,6 @@
-//! Applies the `rewrite` rules of a mirror, which containerd cannot express. containerd asks a server on loopback, which redirects each
-//! request to the rewritten repository at the mirror. Images and passwords do not pass through it (ADR 0103).
+//! Applies the `rewrite` rules of a registry mirror, which containerd's configuration cannot express. containerd is pointed at a server on
+//! loopback, which redirects each request to the rewritten repository at the mirror. Images and passwords do not pass through that server
+//! (ADR 0103).
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -88,8 +89,8 @@ fn compile((pattern, replacement): (&String, &String)) -> Result<(Regex, String)
     }
 }
 
-/// Returns the redirect location for `/KEY/REPOSITORY/manifests/TAG` or `/KEY/REPOSITORY/blobs/DIGEST`. The first rule that changes the
-/// repository applies.
+/// Returns the URL at a registry mirror to which a request for `/KEY/REPOSITORY/manifests/TAG` or `/KEY/REPOSITORY/blobs/DIGEST` is
+/// redirected. `KEY` selects the mirror in `routes`. The repository is rewritten by the first of the mirror's rules that changes it.
 fn location(routes: &Routes, uri: &Uri) -> Option<String> {
     let (key, rest) = uri.path().strip_prefix('/')?.split_once('/')?;
     let (rest, reference) = rest.rsplit_once('/')?;

@@ -11,7 +11,7 @@ fn parse(text: &str) -> Registries {
 }
 
 #[test]
-fn mirrors_keep_their_order_and_get_their_hosts_settings() {
+fn registry_mirrors_keep_their_order_and_get_the_settings_configured_for_their_host() {
     let registries = parse(
         r#"
 mirrors:

@@ -17,12 +17,13 @@ use sha2::{Digest, Sha256};
 use crate::cri::Cri;
 use crate::images::keyring::{Credential, repository};
 
-/// The maximum number of credentials that are remembered for one image name. Further credentials are checked again by the registry.
+/// The maximum number of credentials that are remembered as having access to one image name. For any further credentials, the registry is
+/// asked again whether they have access.
 const MAX_PULL_SECRETS: usize = 100;
 /// The retry delay after the runtime did not respond.
 const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Credentials that the registry has accepted, without the password.
+/// A record of credentials that a registry has accepted for an image pull. It holds their origin and a hash, but not the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PullSecret {
     /// The UID of the Secret or service account that the credentials came from.
@@ -87,7 +88,8 @@ impl Drop for Intent<'_> {
 }
 
 impl PullRecords {
-    /// Loads the records of earlier runs of the agent, and asks the runtime what has changed since.
+    /// Loads the records of image pulls that earlier runs of the agent saved in `directory`. It asks the container runtime which images
+    /// still exist, and how the pulls that were interrupted have ended.
     pub async fn open(directory: &Path, cri: &Cri) -> PullRecords {
         let present = cri.list_images().await.ok();
         let present = present.map(|all| all.into_iter().map(|image| image.id).collect());
@@ -132,8 +134,8 @@ impl PullRecords {
         }
     }
 
-    /// Records the result of an interrupted pull. If the image is present, no pod may use it until the registry has accepted that pod's
-    /// credentials.
+    /// Records the outcome of a pull of `image` that was interrupted. `found` is the image if the runtime has it. In that case, no pod may
+    /// use the image until the registry has accepted that pod's credentials.
     fn resolve(&self, image: &str, found: Option<&Image>) {
         let mut state = self.state.lock();
         if let Some(found) = found {

@@ -88,7 +88,7 @@ async fn new_volume_for_a_recreated_claim_does_not_remove_the_kept_data_of_the_d
 }
 
 #[tokio::test]
-async fn volume_that_is_kept_after_deletion_frees_the_disk_blocks_of_its_deleted_files() {
+async fn deleted_volume_kept_for_restoring_releases_the_disk_blocks_that_hold_no_files() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

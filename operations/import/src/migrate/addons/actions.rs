@@ -68,7 +68,7 @@ pub enum Action {
         path: &'static str,
         patch: Value,
     },
-    /// A server-side apply.
+    /// Applies `object` at the API path `path` with server-side apply.
     Apply {
         what: &'static str,
         path: &'static str,

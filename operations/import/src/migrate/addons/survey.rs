@@ -1,5 +1,5 @@
-//! Finds an add-on of the former distribution in the cluster, and lists the steps that retire it. This module changes nothing in the
-//! cluster.
+//! Finds an add-on that the cluster's former distribution (k3s or kubeadm) installed, and lists the steps that take it out of service. This
+//! module changes nothing in the cluster.
 
 use anyhow::Result;
 use api_machinery::ObjectExt;
@@ -30,7 +30,7 @@ const USUAL_LINES: [&str; 5] = [
 #[derive(Default)]
 pub struct Retirement {
     pub actions: Vec<Action>,
-    /// The objects that the actions change or delete, as they are now.
+    /// The current state of the API objects that will be changed or deleted in order to remove the old cluster's add-ons.
     pub objects: Vec<Value>,
     pub notes: Vec<String>,
     /// The things that the add-on does and Xebec would not do.

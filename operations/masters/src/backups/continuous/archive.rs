@@ -73,7 +73,8 @@ impl Archive {
         Ok(all)
     }
 
-    /// Lists the file names in a folder of the archive. Names up to `offset` may be left out.
+    /// Lists the file names in a folder of the archive. `offset` is only an optimization: names that sort before it or equal it may be left
+    /// out, but need not be.
     async fn list(&self, folder: &str, offset: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::Bucket(bucket) => {

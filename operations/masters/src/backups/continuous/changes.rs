@@ -26,13 +26,14 @@ const FULL_BYTES: usize = 4 << 20;
 const ENDED_LEASE_SECONDS: i64 = 60;
 /// How long a master that stops waits for its last uploads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stopping master waits for a leader to report the leases' times to live. The other masters may be stopping too.
+/// How long a stopping master waits for the leader to report the remaining time to live of the leases in its last backup segment. The wait
+/// is short because the other masters may be stopping too, so that there is no leader.
 const FLUSH_LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The position up to which a timeline of the continuous backup has been written.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Position {
-    /// The revision of the last change in the archive.
+    /// The revision of the last change that has been uploaded to the archive of the continuous backup.
     pub uploaded: i64,
     pub time: Timestamp,
     /// The revision up to which the store's changes have been examined. Each of them has either been uploaded or needs no upload.
@@ -141,7 +142,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Uploads a segment, retrying until it is written, and returns the new end of the timeline.
+    /// Uploads a segment of changes to the backup archive, retrying until it is written. Returns the position at the end of that segment,
+    /// from which the next segment continues.
     async fn upload(
         &self,
         timeline: Timeline,

@@ -130,8 +130,8 @@ impl Backup {
         }
     }
 
-    /// Returns whether a segment's last change is also in the store's history. A machine that was reverted to an image uses revisions a
-    /// second time, for other changes.
+    /// Returns whether the last change in an archived segment is also in the store's history. It may not be if the machine was reverted to
+    /// a disk image, because the store then reuses the same revisions for other changes.
     async fn is_in_history(&self, name: &SegmentName) -> Result<bool, Error> {
         let segment = Segment::unpack(name, &self.archive.read(&name.path()).await?);
         let Some(last) = segment.ok().and_then(|mut segment| segment.changes.pop()) else {

@@ -159,7 +159,7 @@ impl Moment {
         Ok(gap.map_or(Stop::EndOfTimeline, Stop::Gap))
     }
 
-    /// Restores this moment into the data directory of one member of a new cluster.
+    /// Restores the cluster's data, as it was at this point in time, into the data directory of one member of a new cluster.
     pub fn restore(&self, options: &RestoreOptions) -> Result<(), RestoreError> {
         let mut changes: Vec<_> = self.changes.values().collect();
         changes.sort_by_key(|change| change.revision);
@@ -192,18 +192,20 @@ fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
     starts
 }
 
-/// A period for which the archive has a snapshot and all segments.
+/// A period of time to any moment of which the cluster can be restored, because the backup archive has a snapshot and all later segments of
+/// changes for it.
 pub struct Window {
     pub timeline: u32,
     pub from: Timestamp,
     pub to: Timestamp,
-    /// The store's revision at the window's end, `to`.
+    /// The store's revision at the time `to`, which ends this period of the backup archive.
     pub revision: i64,
     /// Whether the window ends at a gap: the next segment is missing, although later segments exist.
     pub ends_at_gap: bool,
 }
 
-/// Returns the periods that the archive can restore, going by the names of its files. Only a restore verifies their content.
+/// Returns the time periods for which the backup archive allows a point-in-time restore. They are derived from the names of the archive's
+/// files. The content of the files is verified only by a restore.
 pub async fn windows(archive: &Archive) -> Result<Vec<Window>, Error> {
     let mut windows = Vec::new();
     let all = archive.snapshots().await?;

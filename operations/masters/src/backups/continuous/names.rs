@@ -10,7 +10,8 @@ use jiff::tz::TimeZone;
 pub const SNAPSHOTS: &str = "snapshots";
 const TIME: &str = "%Y-%m-%dT%H%M%S%.3fZ";
 
-/// An unbroken history of one datastore in the continuous backup. A later timeline has a higher number.
+/// A sequence of changes of one datastore that the continuous backup has recorded without a gap. Timelines are numbered in the order in
+/// which they began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timeline {
     pub number: u32,
@@ -23,13 +24,15 @@ impl fmt::Display for Timeline {
     }
 }
 
-/// The name of a snapshot in the archive. Names sort by the store's history, regardless of what the clocks showed.
+/// The name of a snapshot in the backup archive. Names sort by timeline and then by store revision, so their order does not depend on the
+/// masters' clocks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
     pub timeline: Timeline,
     pub revision: i64,
     pub time: Timestamp,
-    /// A checksum of the store's members, since segments do not record membership changes.
+    /// A checksum of the store's member list at the time of the snapshot. It is needed because the archive's segments, which hold the
+    /// changes made after a snapshot, do not record membership changes.
     pub members: u32,
     /// The UID of the namespace `kube-system`, which identifies the cluster that the snapshot belongs to.
     pub owner: String,

@@ -27,7 +27,8 @@ pub struct Progress {
 struct State {
     is_active: bool,
     waiting_since: Option<Instant>,
-    /// The time since which the timeline has had no snapshot. Its segments cannot be restored until it has one.
+    /// The time since which the backup's current timeline, an unbroken history of the store, has had no snapshot. The changes uploaded for
+    /// a timeline cannot be restored until it has a snapshot.
     without_snapshot_since: Option<Instant>,
 }
 

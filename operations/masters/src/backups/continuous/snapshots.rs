@@ -123,8 +123,8 @@ impl Backup {
         Ok(name)
     }
 
-    /// Deletes the segments and snapshots that are beyond the retention. Snapshots are deleted last, so that the next round finds what an
-    /// interrupted round has left.
+    /// Deletes the snapshots and the segments of recorded changes that the retention no longer covers from the backup archive. Snapshots
+    /// are deleted last, so that if this is interrupted, the next call still finds the segments that are left.
     async fn prune(&self, all: &[SnapshotName], now: Timestamp) -> Result<(), Error> {
         let times: Vec<_> = all.iter().map(|name| name.time).collect();
         let (old, kept) = all.split_at(expired(&times, now, self.retention));

@@ -335,7 +335,7 @@ async fn a_restored_key_keeps_its_time_to_live() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_that_stops_uploads_its_last_changes() {
+async fn continuous_backup_uploads_the_remaining_changes_when_its_master_stops() {
     let mut cluster = Cluster::start(1).await;
     cluster.upload("a").await;
     cluster.tasks.clear();

@@ -1,5 +1,5 @@
-//! The times at which this master applied the revisions of the store's history. A recorded time is never earlier than its change, so a
-//! point-in-time restore contains nothing that happened after its target.
+//! Records the time at which this master applied each revision of the store. A recorded time is never earlier than the actual time of the
+//! change, so a point-in-time restore contains no change that happened after the requested time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use raft_store::Store;
 
 const RESOLUTION: Duration = Duration::from_millis(20);
-/// The maximum number of revision times that are kept, which covers more than the ten minutes between compactions.
+/// The maximum number of samples that are kept, each of which records the time by which a revision had been applied. They cover more than
+/// the ten minutes between compactions.
 const MAX_SAMPLES: usize = 1 << 16;
 
 pub struct Times {

@@ -1,4 +1,5 @@
-//! Tests of the order of restarts, of downgrades of the Kubernetes version, and of what Xebec 0.4 can read meanwhile.
+//! Tests of a change of the cluster's Kubernetes version: the order in which the masters restart, downgrades, and which of the records that
+//! are stored during the change a master with Xebec 0.4 can read.
 
 use cluster_settings::{ClusterSettings, Values};
 
@@ -24,7 +25,8 @@ fn implied() -> Record {
     Record::new(ClusterSettings::new(&Values::new(), false).unwrap())
 }
 
-/// Changes the version, and restarts the masters in `restarted`.
+/// Returns `record` after a change of the cluster's Kubernetes version to `to`, and after some masters have restarted with that version.
+/// Each letter of `restarted` is the name of one such master.
 fn changed(mut record: Record, to: KubernetesVersion, restarted: &str) -> Record {
     record.change_version(to, "jane", NOW).unwrap();
     for master in names(restarted) {
@@ -79,7 +81,7 @@ fn downgrade_ends_only_after_a_check_for_blocking_objects_that_follows_the_last_
 }
 
 #[test]
-fn blocking_object_written_during_a_kubernetes_downgrade_undoes_the_downgrade() {
+fn kubernetes_downgrade_is_undone_if_an_incompatible_object_is_written_meanwhile() {
     let mut record = lowered("abc");
     record.conclude_check(&names("abc"), &names("x"), &view("abc", "abc"), NOW);
     assert_eq!(record.settings.kubernetes_version, NEW);

@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::Record;
 
 const SETTINGS: &str = "settings";
-/// The JSON field to which the settings are moved while the cluster is incompatible with Xebec 0.4. The usual field, [`SETTINGS`], then
-/// holds a message instead, which makes 0.4 fail to start.
+/// The JSON field that holds the cluster's settings while the cluster is incompatible with Xebec 0.4. The usual field, [`SETTINGS`], then
+/// holds a message in place of the settings, so that a master of version 0.4 fails to start.
 const MOVED: &str = "movedSettings";
 
 impl Serialize for Record {

@@ -1,4 +1,4 @@
-//! Tests of which starts and commands change the cluster's settings.
+//! Tests of the cases in which the start of a master, or an administrator's command, changes the cluster's settings.
 
 use super::*;
 
@@ -82,7 +82,7 @@ fn local_storage_stays_disabled_until_the_flag_is_removed() {
 }
 
 #[test]
-fn restored_cluster_copy_uses_none_of_the_original_addresses_until_it_is_promoted() {
+fn restored_copy_leaves_the_api_vip_and_pool_of_the_original_unused_until_it_is_promoted() {
     let flags = "api-vip=192.0.2.9 load-balancer-pool=192.0.2.16/28 network-backend=vxlan";
     let mut record = cluster(flags);
     for _copy_of_a_copy in [false, true] {

@@ -73,8 +73,8 @@ async fn change(api: &Api, namespace: &str) -> Result<String> {
         .to_owned())
 }
 
-/// Checks that history and undo each need all of their permissions. The test runs in a cluster of its own, because no namespace can be
-/// deleted while the other routes' example objects exist.
+/// Checks that a history or undo request is rejected if any one of the permissions that it needs is missing. The test runs in a cluster of
+/// its own, because the example objects that the tests of other routes create would keep any namespace from being deleted.
 #[tokio::test]
 async fn history_and_undo_requests_are_rejected_if_any_required_permission_is_missing() -> Result<()>
 {
@@ -134,8 +134,8 @@ async fn history_and_undo_requests_are_rejected_if_any_required_permission_is_mi
     an_owner_stays_inside(api, &own, &foreign).await
 }
 
-/// Checks that full permissions in a namespace give no access to an earlier namespace of the same name, to other namespaces or to the
-/// cluster, and allow no purge.
+/// Checks that a user with full permissions in one namespace cannot read or undo the recorded changes of an earlier namespace of the same
+/// name, of other namespaces or of cluster-scoped objects. Also checks that the user cannot delete the recorded changes.
 async fn an_owner_stays_inside(api: &Api, own: &str, foreign: &str) -> Result<()> {
     api.admin("DELETE", NAMESPACE, Value::Null).await?.ok()?;
     create_namespace(api).await?;

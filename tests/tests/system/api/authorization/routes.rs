@@ -97,7 +97,7 @@ impl Resource {
         self.below(&self.root(), namespace)
     }
 
-    /// Returns the watch-only path of the resource's collection.
+    /// Returns the path of the resource's collection under the deprecated `/watch/` prefix, which serves only watches.
     pub fn watched(&self, namespace: &str) -> String {
         self.below(&format!("{}/watch", self.root()), namespace)
     }

@@ -1,4 +1,5 @@
-//! Tests that a write changes only its own part of an object, and creates no object that does not exist.
+//! Tests that a write to a resource or subresource changes only the fields that belong to it, and that an update or patch does not create a
+//! missing object.
 
 use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
@@ -22,7 +23,8 @@ const MAY_CHANGE: &[(&str, &[&str])] = &[
 /// fields.
 const STREAMS: [&str; 1] = ["proxy"];
 
-/// Returns the values, by JSON pointer, that a user who may write one part of an object might try to plant in another part.
+/// Returns pairs of a JSON pointer and a value to write there. The tests use them to check that a user who may write one part of an object
+/// cannot change another part in the same request.
 fn planted() -> Vec<(&'static str, Value)> {
     vec![
         ("/metadata/labels/planted", json!("x")),

@@ -25,8 +25,8 @@ fn forbidding(name: &str) -> String {
 }
 
 #[test]
-fn static_policy_applies_to_admission_objects_and_stays_when_its_file_becomes_invalid() -> Result<()>
-{
+fn policy_from_a_static_manifest_also_covers_policy_bindings_and_survives_an_invalid_edit()
+-> Result<()> {
     let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
     let manifest = directory.path().join("names.yaml");
     std::fs::write(&manifest, forbidding("first"))?;

@@ -1,4 +1,5 @@
-//! Tests that a master joins a cluster without anonymous requests, and that `xebec status` shows how the two masters' settings differ.
+//! Tests that a second master can join a cluster that has anonymous requests disabled, and that `xebec status` shows how the authentication
+//! settings of the two masters differ.
 
 use std::process::Command;
 

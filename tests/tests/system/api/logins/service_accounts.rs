@@ -32,7 +32,8 @@ fn restart(cluster: &mut Cluster, flags: &[String]) -> Result<()> {
     cluster.wait_ready()
 }
 
-/// Verifies a token by the published documents alone, and returns its claims.
+/// Verifies a service account token with only the OpenID discovery document and the public keys that the API server publishes. Returns the
+/// token's claims.
 fn verified(cluster: &Cluster, token: &str) -> Result<Value> {
     let get = |path| {
         anyhow::Ok(serde_json::from_str::<Value>(

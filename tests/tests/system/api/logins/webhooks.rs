@@ -90,7 +90,8 @@ fn authorization_webhook_that_fails_closed_does_not_lock_out_the_administrator()
 }
 
 #[test]
-fn admission_is_configurable_and_audit_events_survive_a_webhook_outage() -> Result<()> {
+fn configured_admission_plugins_take_effect_and_audit_events_survive_a_webhook_outage() -> Result<()>
+{
     let hooks = IdentityProvider::start()?;
     let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [
         {"name": "ImagePolicyWebhook", "configuration": {"imagePolicy": {"kubeConfigFile": hooks.kubeconfig("images")?}}},

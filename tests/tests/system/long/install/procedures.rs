@@ -52,7 +52,7 @@ impl Operator {
 }
 
 #[test]
-fn installed_masters_are_restored_replaced_reset_and_rejoined() -> Result<()> {
+fn documented_recovery_procedures_work_on_installed_masters() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (program, kubectl) = (scratch.path().join("xebec"), scratch.path().join("kubectl"));
     run(
@@ -146,7 +146,8 @@ fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachi
     Ok(())
 }
 
-/// Restores the cluster on the machine that was lost, which has none of the cluster's data.
+/// Takes a snapshot on the first master, and restores the cluster from it on the machine `new`, which has none of the cluster's data.
+/// Checks that the objects survive, and that the remaining old master stops.
 fn restore_elsewhere(
     operator: &mut Operator,
     [first, second, new]: &[FreshMachine; 3],

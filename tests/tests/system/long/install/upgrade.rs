@@ -68,7 +68,8 @@ pub fn there_and_back(
         .try_for_each(|machine| machine.run("ip route delete default").map(drop))
 }
 
-/// Checks upgrades that must fail: to a version that is too far away, and to one that does not start.
+/// Checks that two upgrades fail: one to a version that is too many releases ahead to reach in one step, and one to a binary that does not
+/// start.
 fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
     let upgrade_to = |version| {
         first.fail(&format!(

@@ -1,4 +1,4 @@
-//! Each fault of the testbed takes effect, and ends when it is healed.
+//! Tests that each kind of fault that the testbed can inject takes effect, and that the effect ends when the fault is removed.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use tests::{Fault, Plan, Testbed, eventually, output};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LATE: Duration = Duration::from_millis(500);
-/// The index of the master that is harmed. Both masters vote, so every write needs it.
+/// The index of the master into which faults are injected. Both masters of the test cluster vote, so every write needs this master.
 const VICTIM: usize = 1;
 
 /// Requests `/livez` of the master `VICTIM` with curl on the other master, and returns the response with its headers.

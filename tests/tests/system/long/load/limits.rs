@@ -72,7 +72,7 @@ async fn idle_connections_leave_file_descriptors_for_the_store() -> Result<()> {
     .await
 }
 
-/// A server that holds objects for the test's requests.
+/// A control plane that is loaded with the objects that the test's requests need, together with a client for it and its process id.
 struct Server {
     client: Client,
     pid: u32,

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{SLOW_FSYNC, binary, built, run};
 
-/// The number of seconds for which each disk delay lasts.
+/// The number of seconds for which the test keeps each level of injected disk latency.
 const STEP: &str = "2";
 
 #[test]

@@ -18,7 +18,8 @@ use crate::masters::continuous_backup::{await_backup, prepare, start};
 
 const V0_4: &str = RELEASES[3];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a conversion runs on each master before the power is cut.
+/// The time in milliseconds for which the conversion of the store's data format runs before it is killed and the power is cut. There is one
+/// value for each of the three masters.
 const KILLED_AFTER_MILLIS: [u64; 3] = [20, 80, 300];
 
 /// The state of the test's objects and of their change journal at one point in time.
@@ -187,8 +188,8 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.cut_power()
 }
 
-/// Upgrades the masters to data format 3 and rolls them back. Returns the recorded state before the upgrade, in format 3, and after the
-/// rollback.
+/// Upgrades the masters to data format 3 and then rolls them back. Returns the cluster's recorded state at three points: before the
+/// upgrade, while the data is in format 3, and after the rollback.
 fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
     masters.write()?;
     let before = masters.moments[0].clone();

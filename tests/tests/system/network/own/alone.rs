@@ -136,7 +136,8 @@ fn pod_network_can_be_replaced_by_the_reference_cni_plugins() -> Result<()> {
 /// Checks that NetworkPolicies and then the load balancer can be turned off. Upstream Kubernetes has no program that could replace either
 /// of them, so the test itself writes the Service's status, as a cloud controller would.
 #[test]
-fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()> {
+fn cluster_works_with_network_policies_disabled_and_then_with_servicelb_disabled_too() -> Result<()>
+{
     let mut cluster = Cluster::start(&["--disable-network-policy"])?;
     cluster.works(false)?;
     cluster.restart_with("--disable=servicelb")?;
@@ -152,7 +153,8 @@ fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()>
 }
 
 #[test]
-fn chained_cni_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
+fn added_chained_cni_plugin_survives_a_config_rewrite_and_a_host_pod_can_use_port_53() -> Result<()>
+{
     let cluster = Cluster::start(&[])?;
     let (host, kubectl) = (&cluster.node.host, &cluster.kubectl);
     kubectl.run("label nodes --all xebec.io/load-balancer-all-addresses=true")?;
@@ -194,7 +196,8 @@ fn chained_cni_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
     cluster.works(true)
 }
 
-/// Checks that a pod's annotation puts a token bucket filter on the node's end of the pod's link.
+/// Checks that the annotation `kubernetes.io/ingress-bandwidth` on a pod installs a token bucket filter (`tbf`) on the host side of the
+/// pod's veth pair.
 fn ingress_bandwidth_is_limited(cluster: &Cluster) -> Result<()> {
     let (host, kubectl) = (&cluster.node.host, &cluster.kubectl);
     let probe = "unshare --net tc qdisc add dev lo root tbf rate 1mbit burst 10k latency 1s";

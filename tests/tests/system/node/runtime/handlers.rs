@@ -22,7 +22,8 @@ const OWN_CLASS: &str =
     "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: nvidia}, handler: second}";
 
 #[test]
-fn runtimes_on_the_path_and_in_drop_ins_run_pods() -> Result<()> {
+fn pods_can_use_oci_runtimes_found_in_path_or_configured_in_containerd_drop_in_files() -> Result<()>
+{
     let programs = tempfile::tempdir()?;
     let (crun, real) = (programs.path().join("crun"), unpacked("crun")?);
     // crun refuses a host with both versions of cgroups, so it is shown only the first.

@@ -11,7 +11,7 @@ use super::{RESPONSE_TIMEOUT, Request, Response};
 const ECHO_PORT: u16 = 30007;
 const STICKY_PORT: u16 = 30008;
 const LOOKUP_PORT: u16 = 30053;
-/// The number of times that a datagram is sent, because it may be lost.
+/// The maximum number of datagrams that one test request sends before it fails. There are several because a datagram may be lost.
 const DATAGRAMS: u32 = 3;
 
 fn connect(address: Ipv4Addr, port: u16) -> Result<BufReader<TcpStream>> {
@@ -27,7 +27,8 @@ fn ask(stream: &mut BufReader<TcpStream>) -> Result<Response> {
     Ok(Response::ServedOn(line.trim().to_owned()))
 }
 
-/// Returns a request that uses one long-lived connection, which is reopened only after a failure.
+/// Returns a function that sends one request to the echo server at `address` on each call. All calls use one long-lived connection, which
+/// is reopened only after a failure.
 pub fn connection(address: Ipv4Addr) -> Request {
     let mut open = None;
     Box::new(move || {
@@ -43,7 +44,8 @@ pub fn session(address: Ipv4Addr) -> Request {
     Box::new(move || ask(&mut connect(address, STICKY_PORT)?))
 }
 
-/// Returns a request that sends datagrams from one fixed port.
+/// Returns a test client's request function, which sends a UDP datagram to the echo server at `address` and waits for the reply. All calls
+/// use the same source port, so that they belong to one flow.
 pub fn flow(address: Ipv4Addr) -> Result<Request> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, ECHO_PORT))?;

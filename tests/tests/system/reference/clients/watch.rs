@@ -24,7 +24,7 @@ struct Watcher {
     open: Option<(Api<ConfigMap>, Events)>,
     resource_version: String,
     count: u64,
-    /// The counter values that were acknowledged and not yet seen in the watch.
+    /// The values that the client has successfully written to its counter in a ConfigMap, and that its watch has not delivered yet.
     expected: VecDeque<u64>,
 }
 
@@ -84,7 +84,9 @@ impl Watcher {
     }
 }
 
-/// Records a watch event with the value `count`, and returns the first acknowledged write that the watch has skipped, if any.
+/// Records that the watch has delivered the write with the sequence number `count`. `expected` holds the numbers of the acknowledged writes
+/// that the watch has yet to deliver, and those up to `count` are removed from it. Returns the first number that the watch has skipped, if
+/// any.
 fn see(expected: &mut VecDeque<u64>, count: u64) -> Option<u64> {
     let missed = expected.front().copied().filter(|first| *first < count);
     expected.retain(|later| *later > count);

@@ -1,4 +1,5 @@
-//! All comparison cases, by file, and shorthands for the requests that most of them make.
+//! The test cases that compare the store with etcd, with one module for each topic, and helper functions for the requests that most cases
+//! make.
 
 mod auth;
 mod cluster;

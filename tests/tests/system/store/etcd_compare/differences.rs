@@ -37,7 +37,8 @@ impl Differences {
         Ok(Self { listed })
     }
 
-    /// Returns whether a difference is listed for this case and etcd version, and removes it from the list.
+    /// Returns whether the list of expected differences between etcd and `xebec store` has an entry for this test case and etcd version,
+    /// and removes that entry.
     pub fn take(&mut self, case: &str, version: &str) -> bool {
         self.listed.remove(&(case.to_owned(), version.to_owned()))
     }

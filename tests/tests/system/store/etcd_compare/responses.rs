@@ -11,7 +11,7 @@ use tests::repository;
 
 use super::session;
 
-/// The expected responses of one test.
+/// The recorded responses that `xebec store` must give in one test of the comparison with etcd.
 pub struct ExpectedResponses {
     folder: PathBuf,
     /// The files of expected responses that no case has been compared with yet.
@@ -20,7 +20,8 @@ pub struct ExpectedResponses {
 }
 
 impl ExpectedResponses {
-    /// Loads the expected responses of the test `asked`, which is `alone`, `followers` or `members`.
+    /// Loads the recorded responses that `xebec store` must give in one of the comparisons with etcd. `asked` names the comparison: `alone`
+    /// for a single member, `followers` for requests to followers, or `members` for membership changes.
     pub fn of(asked: &str) -> Result<Self> {
         let folder = repository().join("tests/tests/system/store/etcd_compare/responses");
         let folder = folder.join(asked);
@@ -37,7 +38,8 @@ impl ExpectedResponses {
         })
     }
 
-    /// Compares the trace of a case that has a listed difference with its expected file, and returns a finding if they differ.
+    /// Compares `trace`, the responses of `xebec store` in the test case `case`, with the file of expected responses for that case. It is
+    /// used for the cases in which the store is known to differ from etcd. Returns a description of the mismatch, or `None` if they match.
     pub fn check(&mut self, case: &str, trace: &[String]) -> Result<Option<String>> {
         let name = format!("{}.txt", case.replace("::", "."));
         self.left.remove(&name);

@@ -15,7 +15,8 @@ use super::{CASE_TIMEOUT, ENDED, FLAGS, cases, trace};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The member that is made to lead.
 const LEADER: usize = 0;
-/// The cases after which the queried member is gone, because it was removed or is an etcd that has panicked.
+/// The comparison cases that leave the queried member unusable: either the case removes the member from its cluster, or it makes etcd
+/// panic.
 const FATAL: &[&str] = &[
     "cluster::remove_the_only_member",
     "range::unknown_sort",
@@ -96,7 +97,8 @@ async fn at_followers(
     anyhow::bail!("{}: members elect all the time", case.name)
 }
 
-/// Runs all cases that change the membership, in order, on one cluster.
+/// Runs all cases that change the membership, in order, on one cluster of `program`. Returns the trace lines of each case, and stops after
+/// the first case that fails.
 async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     let mut cluster = StoreCluster::found_of(program, FLAGS)?;
     let mut traces = Vec::new();

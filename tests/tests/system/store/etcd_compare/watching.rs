@@ -99,7 +99,7 @@ impl WatchStream {
         tokio::time::timeout(WAIT_TIMEOUT, end).await?
     }
 
-    /// Records the next response.
+    /// Waits for the watch's next response, records it in `session`, and returns it.
     pub async fn next(&mut self, session: &mut Session) -> Result<pb::WatchResponse> {
         let response = self.response().await?;
         session.message("watch", response)
@@ -134,7 +134,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Records events up to the one with this `value`. An event that has not arrived before it will never arrive.
+    /// Records watch events in `session`, up to and including the first one whose value is `value`. Events arrive in order, so an earlier
+    /// change that has not been reported by then never will be.
     pub async fn events_until(&mut self, session: &mut Session, value: &str) -> Result<()> {
         loop {
             for event in self.response().await?.events {

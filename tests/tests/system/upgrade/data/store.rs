@@ -27,7 +27,8 @@ fn store_data_and_snapshots_written_by_version_0_1_open_with_all_their_keys() ->
 }
 
 #[test]
-fn store_data_of_0_3_and_0_4_opens_completely_with_its_users() -> Result<()> {
+fn store_data_written_by_versions_0_3_and_0_4_opens_with_all_its_keys_and_etcd_users() -> Result<()>
+{
     for release in ["118910e", "6a710e88"] {
         let directory = data_of(release)?;
         has_all_keys(
@@ -42,7 +43,7 @@ fn store_data_of_0_3_and_0_4_opens_completely_with_its_users() -> Result<()> {
 /// Checks that blob files survive a rollback and the next upgrade. Each version in turn reads the large values that the earlier versions
 /// wrote, and adds one.
 #[test]
-fn blob_files_survive_a_rollback_and_the_next_upgrade() -> Result<()> {
+fn large_values_in_rocksdb_blob_files_survive_a_downgrade_and_the_next_upgrade() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(older) = released(&directory)? else {
         return Ok(());

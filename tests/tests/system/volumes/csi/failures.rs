@@ -1,5 +1,5 @@
-//! Tests a driver that fails, crashes or hangs once in each call, before and after the work. The volume must still be created and deleted,
-//! keep its data, and leave nothing behind. Another test kills the agent while volumes are in use.
+//! Tests a CSI driver that fails, crashes or hangs once in each CSI call, either before or after it has carried out the call. The volume
+//! must still be created and deleted, keep its data, and leave nothing behind. Another test kills the agent while volumes are in use.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, eventually};
@@ -73,7 +73,7 @@ fn live(kubectl: &Kubectl, driver: &mut Driver, grows: bool) -> Result<()> {
 }
 
 #[test]
-fn a_killed_agent_finds_its_volumes_again() -> Result<()> {
+fn csi_volumes_stay_mounted_and_usable_after_the_agent_is_killed_and_restarted() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;

@@ -19,7 +19,7 @@ struct Node {
     _network: Network,
 }
 
-/// Mounts a disk that holds the file `kept`.
+/// Mounts a tmpfs at `path` to simulate a disk of the host, and creates an empty file named `kept` on it.
 fn mount_disk(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path)?;
     run(
@@ -37,7 +37,8 @@ fn is_mounted(disk: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Checks that each pod has exactly one entry for its block volume: a link that a backup tool's pod can follow.
+/// Checks that each pod has exactly one entry below its `volumeDevices` directory. The entry must be a symbolic link to the pod's block
+/// device through a path below `/var/lib/kubelet/plugins`, so that a backup tool's pod can follow it.
 fn devices_are_linked() -> Result<()> {
     let script = "for pod in /var/lib/kubelet/pods/*; do set -- $pod/volumeDevices/*/*; test $# = 1; test -b $1; \
         readlink $1 | grep ^/var/lib/kubelet/plugins/; done";
@@ -158,7 +159,8 @@ fn volumes_of_every_type_outlive_an_upgrade_and_a_rollback() -> Result<()> {
 }
 
 #[test]
-fn volumes_are_at_the_kubelets_paths_and_halt_does_not_unmount_host_disks() -> Result<()> {
+fn volumes_use_the_kubelets_paths_and_xebec_halt_leaves_the_hosts_own_disks_mounted() -> Result<()>
+{
     let mut node = Node::start(&binary()?)?;
     node.create_pod("app")?;
     node.restart_container("app")?;

@@ -142,7 +142,7 @@ fn a_response_must_have_kind_and_version() {
 }
 
 #[test]
-fn a_denial_has_upstreams_message() {
+fn webhook_denial_produces_the_same_status_code_and_message_as_upstream() {
     let head = "admission webhook \"w\" denied the request";
     for (result, code, message) in [
         (Value::Null, 400, format!("{head} without explanation")),

@@ -1,7 +1,8 @@
-//! Remembers the applies whose merge changed nothing. GitOps controllers repeat those every few minutes.
+//! Remembers the server-side applies whose merge changed nothing, so that the merge can be skipped when they are repeated. GitOps
+//! controllers repeat such applies every few minutes.
 //!
-//! A merge is a pure function of the request, the schema and the stored object. While all three stay the same, the stored object
-//! takes the place of its result. Admission and validation run as for any other apply, and may still change or reject the object.
+//! A merge depends only on the request, the schema and the stored object. While all three stay the same, the stored object is used as the
+//! result of the merge. Admission and validation run as for any other apply, and may still change or reject the object.
 
 use api_machinery::ObjectExt;
 use component_helpers::Lru;
@@ -115,7 +116,7 @@ mod tests {
 
     /// Tests the cache of no-op applies on a Deployment, which has defaults, keyed lists, and quantities that the server normalizes.
     #[tokio::test]
-    async fn cached_no_op_applies_of_a_deployment_give_the_same_result_as_merging() {
+    async fn skipping_the_merge_of_a_repeated_no_op_apply_gives_the_same_deployment_as_merging() {
         let deployment = |container| {
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {
                 "selector": {"matchLabels": {"a": "b"}},

@@ -145,7 +145,8 @@ pub(super) fn pick(value: &Value, fields: &[&str]) -> Value {
     pairs.collect()
 }
 
-/// Converts a metric from its `v1` annotation form to `v2`.
+/// Converts an autoscaler's metric from the form that it has in an `autoscaling/v1` annotation to its `autoscaling/v2` form. `of` says
+/// whether the metric belongs to the spec or to the status.
 pub(super) fn from_v1(written: &Value, of: Section) -> Value {
     let mut metric = json!({"type": written.text(&["type"])});
     if let Some((field, rows)) = source(written, of) {

@@ -1,4 +1,5 @@
-//! Tests that every way to read a scope of a kind returns that scope and nothing outside it.
+//! Tests that every way to read from the cache of a kind returns exactly the objects that the request covers (its `Scope`), such as those
+//! of one namespace.
 
 use std::collections::BTreeSet;
 use std::task::{Context, Waker};

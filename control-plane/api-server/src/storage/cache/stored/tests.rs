@@ -1,4 +1,5 @@
-//! Tests that every cache layout, read from the cache or from the store, returns the same as the plain cache.
+//! Tests that all layouts of the watch cache return the same results. A cache that indexes its objects by node, and a cache that holds only
+//! keys and reads the objects from the store, are compared with a plain cache of whole objects.
 
 use std::task::{Context, Waker};
 
@@ -16,7 +17,8 @@ use crate::storage::scope::{Keys, ReadRevision};
 use crate::storage::selection::Selection;
 use crate::storage::store::{Op, Store, Txn};
 
-/// One key prefix for each cache layout.
+/// One key prefix for each way in which the watch cache can hold a kind: as whole objects, as whole objects indexed by node, and as keys
+/// only.
 const PREFIXES: [&str; 3] = ["/registry/secrets/", "/registry/pods/", "/registry/events/"];
 
 /// Makes the same random put or delete under each of the three key `PREFIXES`, in one transaction. Returns the transaction's revision.

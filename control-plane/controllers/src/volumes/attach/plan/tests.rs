@@ -237,7 +237,7 @@ fn volume_is_not_detached_while_its_pod_exists_even_if_the_claim_was_force_delet
 }
 
 #[test]
-fn the_wait_for_an_unmount_begins_again_after_a_pod_has_needed_the_volume() {
+fn timeout_for_a_forced_detach_restarts_if_a_pod_needs_the_volume_again_meanwhile() {
     let mut memory = ReconcilerState::default();
     for (minutes, needed, expect) in [
         (0, false, "report; at 12:06"),

@@ -106,7 +106,7 @@ const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 /// The API path of the collection whose objects have one megabyte each.
 const LARGE: &str = "/api/v1/namespaces/large/configmaps";
 const SMALL: &str = "/api/v1/namespaces/small/configmaps";
-/// How long responses are left unread.
+/// How long the test's clients wait without reading the responses to their requests.
 const UNREAD: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 

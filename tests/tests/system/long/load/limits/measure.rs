@@ -47,8 +47,8 @@ impl Neighbour {
         Self { stop, thread }
     }
 
-    /// Stops the client, and returns the 90th percentile of the time that a request would have waited if it had been sent at a random
-    /// moment.
+    /// Stops the client, and returns the 90th percentile of its response times. The percentile is taken over moments in time and not over
+    /// requests, so a long wait also counts for the requests that could have been sent during it.
     pub fn waited(self) -> Result<Duration> {
         self.stop.store(true, Ordering::Relaxed);
         let waits = self.thread.join();
@@ -137,7 +137,8 @@ fn kilobytes(pid: u32, field: &str) -> Result<u64> {
     Ok(number.context("the kernel tells")?.parse()?)
 }
 
-/// Returns the latency that another client may see on this machine, given its latency without load.
+/// Returns the highest latency that the test accepts for a normal client while another client sends excessive requests. `unloaded` is the
+/// latency that was measured on this machine without that load.
 pub fn limit(unloaded: Duration) -> Duration {
     MAX_LATENCY.max(unloaded * TIMES_UNLOADED)
 }

@@ -14,7 +14,8 @@ const READS: usize = 110;
 const MEGABYTES: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_transaction_cannot_read_an_unbounded_amount() -> Result<()> {
+async fn transaction_whose_reads_would_return_gigabytes_fails_without_using_much_memory()
+-> Result<()> {
     let mut store = StoreProcess::start(Program::Xebec, &[])?;
     let endpoint = format!("127.0.0.1:{}", store.port());
     let mut client = Client::connect([&endpoint], None).await?;

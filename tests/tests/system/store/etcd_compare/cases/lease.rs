@@ -1,4 +1,4 @@
-//! Comparison cases for leases.
+//! Test cases that compare how etcd and `xebec store` handle leases.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! Comparison cases for the Maintenance and health services.
+//! Test cases that compare the responses of etcd and `xebec store` for the Maintenance and health gRPC services.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;

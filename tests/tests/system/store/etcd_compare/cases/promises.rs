@@ -1,4 +1,5 @@
-//! Cases for guarantees that etcd makes and sometimes breaks. They are not compared with etcd, and must pass with `xebec store`.
+//! Test cases for guarantees that etcd documents but sometimes breaks. `xebec store` must pass them, and its results are not compared with
+//! etcd's.
 
 use anyhow::{Context, Result, ensure};
 

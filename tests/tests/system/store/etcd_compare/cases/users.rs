@@ -1,7 +1,9 @@
-//! Users, roles and permissions. Each case is a script in `users/`, which runs between `_before` and `_after`.
+//! Test cases for users, roles and permissions. Each case is a script in `users/`, which runs after the script `_before` and before the
+//! script `_after`.
 //!
-//! A line is `CALLERS METHOD [REQUEST]`, and is sent once for each caller. A caller sends the token of its last `Authenticate`, else its
-//! own name; `-` sends none. A method with a slash is a path of the gateway. Keys and values are written as text.
+//! A line of a script has the form `CALLERS METHOD [REQUEST]`, and its request is sent once for each of the comma-separated callers. A
+//! caller sends the token from its last `Authenticate` call, or its own name as the token if it has none. The caller `-` sends no token. A
+//! method that contains a slash is a path of the JSON gateway. Keys and values are written as plain text, not in base64.
 
 use std::collections::HashMap;
 
