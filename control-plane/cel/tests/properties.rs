@@ -199,7 +199,7 @@ fn extreme_values_are_accepted_or_rejected_without_overflow() {
 /// Tests the limit on the nesting depth of values, with an expression in which each step nests the value in more lists than the step
 /// before.
 #[test]
-fn the_nesting_depth_of_values_is_limited() {
+fn deeply_nested_values_cause_no_panic_or_timeout() {
     for hidden in ["", "dyn"] {
         let steps = (1..200).map(|step| {
             let (open, close) = ("[".repeat(step), "]".repeat(step));

@@ -65,7 +65,7 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
-fn the_invariants_hold() {
+fn pod_workers_keep_their_invariants_under_random_faults() {
     let mut failures = Vec::new();
     for seed in seeds() {
         if let (Some(violation), trace) = run(seed) {

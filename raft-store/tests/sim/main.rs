@@ -26,7 +26,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use world::World;
 
-const TEST: &str = "seeds";
+const TEST: &str = "invariants_hold_under_random_faults_for_every_seed";
 /// The seeds of an ordinary simulation run.
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
@@ -160,7 +160,7 @@ fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, 
 }
 
 #[test]
-fn seeds() {
+fn invariants_hold_under_random_faults_for_every_seed() {
     if let Some(seed) = variable("SIM_SEED") {
         let seed = seed.parse().expect("a number");
         if let Some(filter) = variable("SIM_LOG") {

@@ -333,7 +333,7 @@ fn a_failed_sync_ends_the_process() {
 }
 
 #[test]
-fn a_failed_cleaning_ends_the_process() {
+fn a_failed_cleanup_after_a_compaction_ends_the_process() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     if let Ok(spec) = std::env::var(CHILD) {
         return runtime.block_on(child(&spec));
@@ -341,7 +341,10 @@ fn a_failed_cleaning_ends_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let spec = format!("clean:{}", path.display());
-    let (acknowledged, said) = run_child("a_failed_cleaning_ends_the_process", &spec);
+    let (acknowledged, said) = run_child(
+        "a_failed_cleanup_after_a_compaction_ends_the_process",
+        &spec,
+    );
     let expect = "cleaning up after a compaction failed: Input/output error (os error 5); ending";
     assert!(said.contains(expect), "{said}");
     assert_eq!(acknowledged.len(), 31);

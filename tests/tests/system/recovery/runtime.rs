@@ -174,7 +174,7 @@ fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
 /// Checks that a power cut leaves no damaged image and no leaked IP address lease. The test truncates files to simulate a power cut that
 /// comes before the agent has synced them to disk.
 #[test]
-fn power_cut_leaves_no_damaged_image_and_no_leaked_containerd_lease() -> Result<()> {
+fn power_cut_leaves_no_damaged_image_and_no_leaked_pod_address() -> Result<()> {
     let mut node = Node::start()?;
     node.run_pods(&["first"])?;
     node.machine.kill()?;
