@@ -466,7 +466,7 @@ mod tests {
     /// Checks that every type name passed to `as_internal` or `internal_diff` is one of upstream's internal API types. With a misspelt
     /// name, an error message would silently show the value in its published form instead.
     #[test]
-    fn every_upstream_go_type_named_for_a_validation_error_is_a_known_type() {
+    fn every_go_type_name_in_the_validation_sources_exists_in_the_schema() {
         let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
         let mut found = 0;
         while let Some(path) = open.pop() {

@@ -174,7 +174,7 @@ async fn custom_resources_are_served_as_json_and_only_their_metadata_also_as_pro
 }
 
 #[tokio::test]
-async fn other_versions_are_converted_before_protobuf_encoding() {
+async fn a_protobuf_list_is_converted_from_the_stored_to_the_requested_api_version() {
     let server = start().await;
     let event = |name: &str| {
         json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "message": "m".repeat(900),

@@ -21,7 +21,7 @@ pub(crate) enum Event {
     /// state.
     Snapshot(State),
     Changes(Vec<Update>),
-    /// The nodes' additional source addresses, from the watch of Nodes.
+    /// The source addresses that nodes use besides their InternalIPs, as the watch of Nodes reports them.
     Nodes(crate::routes::NodeAliases),
     /// The master does not serve the URL of the NetworkPolicy stream.
     Unsupported,
