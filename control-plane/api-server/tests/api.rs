@@ -16,6 +16,8 @@ mod protobuf;
 mod quotas;
 #[path = "api/races.rs"]
 mod races;
+#[path = "api/rejections.rs"]
+mod rejections;
 #[path = "api/responses.rs"]
 mod responses;
 #[path = "api/routes.rs"]

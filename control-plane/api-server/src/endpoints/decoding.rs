@@ -114,14 +114,7 @@ pub(crate) fn object(
     };
     let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
     cx.recorder.decoded(&value);
-    let given = value.kind().to_owned();
-    let kind = if resource.kind.is_custom() && !given.is_empty() {
-        // It is checked with the rest of the object.
-        &*given
-    } else {
-        expected.kind
-    };
-    check_kind(&mut value, &Expected { kind, ..expected })?;
+    check_resource_kind(resource, &mut value)?;
     let mut found = duplicates;
     let mut empty = Vec::new();
     let fields = complete_telling(resource, &mut value, &mut empty, |error| {
@@ -214,6 +207,19 @@ fn not_handled(expected: &Expected<'_>, why: &str) -> Status {
     Status::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
     ))
+}
+
+/// Checks an object of `resource` like [`check_kind`], except that a custom resource's wrong `kind` is left for validation to report.
+pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Result<(), Status> {
+    let given = value.kind().to_owned();
+    let mut expected = Expected {
+        api_version: &resource.api_version,
+        kind: &resource.kind.kind,
+    };
+    if resource.kind.is_custom() && !given.is_empty() {
+        expected.kind = &given;
+    }
+    check_kind(value, &expected)
 }
 
 /// Ensures that the object has an `apiVersion` and a `kind`, and that they match the URL.

@@ -103,8 +103,8 @@ pub(crate) fn create(
     Ok(warnings)
 }
 
-/// Prepares and validates the updated `object`, and returns the warnings for the client. Both `object` and `old` must have a
-/// `resourceVersion`.
+/// Prepares and validates the updated `object`, and adds to the client's `warnings`, even if it fails. Both `object` and `old` must have
+/// a `resourceVersion`.
 ///
 /// # Errors
 ///
@@ -113,7 +113,8 @@ pub(crate) fn update(
     resource: &Resource,
     object: &mut Value,
     old: &Value,
-) -> Result<Vec<String>, Status> {
+    warnings: &mut Vec<String>,
+) -> Result<(), Status> {
     copy_field(object, old, &["metadata", "generation"]);
     if resource.kind.has_status() {
         copy_field(object, old, &["status"]);
@@ -125,16 +126,16 @@ pub(crate) fn update(
     check_size(resource, object, Some(old))?;
     let checks = || validation::metadata_checks(&resource.kind.plural);
     let mut errors = metadata_errors(resource, object, old, checks);
-    let mut warnings = resource.strategy().ratchet_update(object, old, &mut errors);
+    warnings.extend(resource.strategy().ratchet_update(object, old, &mut errors));
     invalid(resource, object, errors)?;
     warnings.extend(resource.strategy().warnings(object, Some(old)));
     let group = &resource.kind.group;
     warnings.extend(validation::reserved_name_warning(group, object.name()));
-    Ok(warnings)
+    Ok(())
 }
 
-/// Prepares and validates an update through `/status`, and returns its warnings. Only the status and the metadata can change, and for some
-/// kinds not even the metadata.
+/// Prepares and validates an update through `/status`, and adds to the client's `warnings`, even if it fails. Only the status and the
+/// metadata can change, and for some kinds not even the metadata.
 ///
 /// # Errors
 ///
@@ -143,7 +144,8 @@ pub(crate) fn update_status(
     resource: &Resource,
     object: &mut Value,
     old: &Value,
-) -> Result<Vec<String>, Status> {
+    warnings: &mut Vec<String>,
+) -> Result<(), Status> {
     *object = with_members(
         object.take(),
         old,
@@ -157,10 +159,10 @@ pub(crate) fn update_status(
     keep_system_fields(object, old);
     // The kind's own rules look at metadata once here.
     let mut errors = metadata_errors(resource, object, old, || 3);
-    let mut warnings = rules.ratchet_status_update(object, old, &mut errors);
+    warnings.extend(rules.ratchet_status_update(object, old, &mut errors));
     invalid(resource, object, errors)?;
     warnings.extend(rules.status_warnings(object));
-    Ok(warnings)
+    Ok(())
 }
 
 /// Prepares and validates an update through a subresource that changes a part of the object.
@@ -173,7 +175,7 @@ pub(crate) fn update_part(
     part: &SubresourceUpdate,
     object: &mut Value,
     old: &Value,
-) -> Result<Vec<String>, Status> {
+) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
     *object = part.of(object, old, &mut errors);
     copy_field(object, old, &["metadata", "generation"]);
@@ -183,8 +185,7 @@ pub(crate) fn update_part(
     keep_system_fields(object, old);
     errors.extend(validate_meta_update(object, old).iter().cloned());
     part.strategy.validate(object, old, &mut errors);
-    invalid(resource, object, errors)?;
-    Ok(Vec::new())
+    invalid(resource, object, errors)
 }
 
 /// Increments `metadata.generation` if the desired state has changed, or anything else that the kind's generation policy counts.

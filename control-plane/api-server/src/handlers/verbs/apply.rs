@@ -8,7 +8,6 @@ use std::sync::LazyLock;
 use api_machinery::{ObjectExt, ObjectMutExt, Status, StrictError, same};
 use bytes::Bytes;
 use http::StatusCode;
-use parking_lot::Mutex;
 use serde_json::Value;
 
 use self::unchanged::RequestHash;
@@ -53,7 +52,6 @@ pub(super) async fn apply_object(
         api_version: &resource.api_version,
         kind: &resource.kind.kind,
     };
-    let found: Mutex<Vec<StrictError>> = Mutex::default();
     let merged = |current: Option<&Value>, conversions: &Conversions| {
         let (config, repeated) = parsed.as_ref().map_err(Status::clone)?;
         let mut object = field_manager::merge(cx, resource, conversions, current, config)?;
@@ -63,25 +61,22 @@ pub(super) async fn apply_object(
         }
         let unknown = decoding::complete_applied(resource, &mut object)?;
         let strict: Vec<StrictError> = repeated.iter().cloned().chain(unknown).collect();
-        if validation == FieldValidation::Strict {
-            decoding::report(cx, validation, &strict, &expected)?;
-        }
-        *found.lock() = strict;
+        decoding::report(cx, validation, &strict, &expected)?;
         decoding::check_kind(&mut object, &expected)?;
         prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
         prepare::check_name(&object, &cx.info.name)?;
-        Ok::<_, Status>(object)
+        Ok::<_, Status>((object, strict))
     };
     let change = |current: &Value, conversions: &Conversions| {
         if unchanged_at.is_some() && unchanged_at == unchanged::revision(current) {
             return Ok(current.clone());
         }
-        let mut object = merged(Some(current), conversions)?;
+        let (mut object, strict) = merged(Some(current), conversions)?;
         if object.resource_version().is_empty() {
             object.set(&["metadata", "resourceVersion"], current.resource_version());
         }
         if let Some(request) = request
-            && found.lock().is_empty()
+            && strict.is_empty()
             && same(&object, current)
         {
             core.unchanged_applies.insert(request, current);
@@ -90,18 +85,15 @@ pub(super) async fn apply_object(
     };
     let update = || update_object(core, cx, resource, path, Change::Apply(&change), dry_run);
     let create = || async {
-        let mut object = merged(None, &Conversions::default())?;
+        let (mut object, _) = merged(None, &Conversions::default())?;
         check_no_uid(resource, &object)?;
         super::create_on_update::forget_version(&mut object, dry_run);
         super::create::create_applied(core, cx, resource, object, dry_run).await
     };
-    let outcome = if cx.info.subresource.is_empty() {
-        super::create_on_update::run(core, cx, resource, update, create).await?
-    } else {
-        (StatusCode::OK, update().await?)
-    };
-    decoding::report(cx, validation, &found.lock(), &expected)?;
-    Ok(outcome)
+    if !cx.info.subresource.is_empty() {
+        return Ok((StatusCode::OK, update().await?));
+    }
+    super::create_on_update::run(core, cx, resource, update, create).await
 }
 
 /// Rejects a configuration that has a uid when no object exists. Such a configuration is meant for a deleted object, and must not recreate

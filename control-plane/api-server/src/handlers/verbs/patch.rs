@@ -8,7 +8,6 @@ use api_machinery::{
 };
 use bytes::Bytes;
 use http::StatusCode;
-use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::apply;
@@ -83,9 +82,11 @@ pub(crate) async fn patch_object(
         api_version: &resource.api_version,
         kind: &resource.kind.kind,
     };
-    let found: Mutex<Vec<StrictError>> = Mutex::default();
     let change = |current: &Value| {
         let mut object = patch.apply(resource, current)?;
+        if resource.kind.is_custom() {
+            require_type_meta(&object)?;
+        }
         let mut empty = Vec::new();
         let refuse = |error: &DecodeError| match &patch {
             Patch::Strategic(_) => patch.refuse(resource, current, &error.conversion_message()),
@@ -97,8 +98,8 @@ pub(crate) async fn patch_object(
         if validation == FieldValidation::Strict && !strict.is_empty() {
             return Err(patch.refuse(resource, current, &strict_decoding_message(&strict)));
         }
-        *found.lock() = strict;
-        decoding::check_kind(&mut object, &expected)?;
+        decoding::report(cx, validation, &strict, &expected)?;
+        decoding::check_resource_kind(resource, &mut object)?;
         prepare::ensure_namespace(resource, current.namespace(), &mut object)?;
         prepare::check_name(&object, current.name())?;
         // A patch that is silent about the version applies to whatever is there.
@@ -114,9 +115,30 @@ pub(crate) async fn patch_object(
         }
         _ => Change::Update(&change),
     };
-    let json = update_object(core, cx, resource, path, change, dry_run).await?;
-    decoding::report(cx, validation, &found.lock(), &expected)?;
-    Ok(json)
+    update_object(core, cx, resource, path, change, dry_run).await
+}
+
+/// Rejects a patched custom resource that has lost its `kind` or `apiVersion`. Upstream's decoder notices the former, and only its
+/// registry the latter, which is why the two errors differ.
+fn require_type_meta(patched: &Value) -> Result<(), Status> {
+    let lacks = |field: &str| patched[field].is_null() || patched[field].as_str() == Some("");
+    if lacks("kind") {
+        let shown = patched.to_string();
+        let why = format!("Object 'Kind' is missing in '{shown}'");
+        return Err(invalid_patch(shown, &why));
+    }
+    if lacks("apiVersion") {
+        return Err(Status::internal_error(
+            "Object 'apiVersion' is missing in 'object has no apiVersion field'",
+        ));
+    }
+    Ok(())
+}
+
+/// Builds the 422 error for a patch. `shown` is the text of the patch or of its result.
+fn invalid_patch(shown: String, why: &str) -> Status {
+    let error = FieldError::invalid(&FieldPath::root("patch"), shown, why);
+    Status::invalid("", "", "", &[error])
 }
 
 impl Patch {
@@ -169,8 +191,7 @@ impl Patch {
                 .apply(resource, current)
                 .map_or_else(|_| String::new(), |patched| patched.to_string()),
         };
-        let error = FieldError::invalid(&FieldPath::root("patch"), shown, why);
-        Status::invalid("", "", "", &[error])
+        invalid_patch(shown, why)
     }
 
     fn apply(&self, resource: &Resource, current: &Value) -> Result<Value, Status> {

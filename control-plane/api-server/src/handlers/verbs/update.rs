@@ -431,9 +431,7 @@ async fn validated(
     for field in &empty {
         field.put_back(&mut object, Some(old));
     }
-    prepared(resource, path, &mut object, old)?
-        .into_iter()
-        .for_each(|sentence| cx.warn(sentence));
+    prepared(cx, resource, path, &mut object, old)?;
     resource.forget_empty(&mut object, &empty);
     let kept = match body {
         Some(body) => {
@@ -447,18 +445,25 @@ async fn validated(
     Ok((kept.or(attributes.object).unwrap_or_default(), settled))
 }
 
+/// Prepares and validates the object by the rules of `path`. The client gets the warnings even if the object is rejected.
 fn prepared(
+    cx: &Context,
     resource: &Resource,
     path: UpdatePath,
     object: &mut Value,
     old: &Value,
-) -> Result<Vec<String>, Status> {
-    match path {
-        UpdatePath::Main | UpdatePath::Body(_) => prepare::update(resource, object, old),
-        UpdatePath::Status => prepare::update_status(resource, object, old),
+) -> Result<(), Status> {
+    let mut warnings = Vec::new();
+    let outcome = match path {
+        UpdatePath::Main | UpdatePath::Body(_) => {
+            prepare::update(resource, object, old, &mut warnings)
+        }
+        UpdatePath::Status => prepare::update_status(resource, object, old, &mut warnings),
         UpdatePath::Part(part) => prepare::update_part(resource, part, object, old),
-        UpdatePath::Admitted => Ok(Vec::new()),
-    }
+        UpdatePath::Admitted => Ok(()),
+    };
+    warnings.into_iter().for_each(|sentence| cx.warn(sentence));
+    outcome
 }
 
 /// Converts an object from the served version to the stored version.
