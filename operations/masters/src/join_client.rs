@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use health::{Check, Health};
+use health::{Backoff, Check, Health};
 use http::header::CONTENT_TYPE;
+use node::{EnrollError, UNAVAILABLE_FIX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -66,10 +67,15 @@ pub async fn ask<T: DeserializeOwned>(
             return Ok((response, token.clone()));
         }
     };
-    let mut backoff = FIRST_RETRY;
+    let mut backoff = Backoff::new(FIRST_RETRY, MAX_BACKOFF);
     loop {
         let token = match exchange(first, role.token, pre_shared).await {
-            Err(ExchangeError::Unavailable(why)) => {
+            Err(error @ ExchangeError::Unavailable(_)) => {
+                check.fail_with_fix(format_args!("waiting to join at {first}: {error}"), UNAVAILABLE_FIX);
+                tokio::time::sleep(FIRST_RETRY).await;
+                continue;
+            }
+            Err(ExchangeError::Unreachable(why)) => {
                 check.fail(format_args!("waiting to join at {first}: {why}"));
                 tokio::time::sleep(FIRST_RETRY).await;
                 continue;
@@ -86,8 +92,7 @@ pub async fn ask<T: DeserializeOwned>(
             Err(error) => error,
         };
         check.fail(format_args!("waiting to join at {first}: {error:#}"));
-        tokio::time::sleep(backoff).await;
-        backoff = MAX_BACKOFF.min(backoff * 2);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -108,7 +113,7 @@ async fn ask_with<T: DeserializeOwned>(
     check: &Check,
 ) -> Result<Result<T, kube::Error>> {
     // Nothing secret is sent before this has found the cluster that the token names.
-    let ca = node::cluster_ca(first, &token.ca_hash).await?;
+    let ca = cluster_ca(first, token, check).await?;
     let mut headers = Vec::new();
     if let Some(key) = node_key {
         headers.push((super::node_name::HEADER.parse()?, key.parse()?));
@@ -133,13 +138,27 @@ async fn ask_with<T: DeserializeOwned>(
                         "waiting to join at {first} as a {}: {}",
                         role.name, status.message
                     ),
-                    "see `xebec status` on that master".to_owned(),
+                    UNAVAILABLE_FIX,
                 );
                 tokio::time::sleep(delay).await;
                 delay = MAX_RETRY.min(2 * delay);
             }
             response => return Ok(response),
         }
+    }
+}
+
+/// Returns the CA that `token` names, from the master at `first`. It waits while that master is unavailable.
+async fn cluster_ca(first: &str, token: &JoinToken, check: &Check) -> Result<String, EnrollError> {
+    let deadline = Instant::now() + UNAVAILABLE_TIMEOUT;
+    loop {
+        match node::cluster_ca(first, &token.ca_hash).await {
+            Err(error @ EnrollError::MasterUnavailable(_)) if Instant::now() < deadline => {
+                check.fail_with_fix(format!("waiting to join at {first}: {error}"), UNAVAILABLE_FIX);
+            }
+            found => return found,
+        }
+        tokio::time::sleep(FIRST_RETRY).await;
     }
 }
 

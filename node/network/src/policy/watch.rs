@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{AsyncBufReadExt, StreamExt};
+use health::Backoff;
 use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
 use tokio::time::{sleep, timeout};
 
@@ -47,7 +48,8 @@ pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
     let watch = Watch {
         client,
         connection: None,
-        backoff: Duration::ZERO,
+        backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
+        has_tried: false,
     };
     let steps = futures::stream::unfold(watch, |mut watch| async move {
         let events = watch.step().await.unwrap_or_else(|error| {
@@ -73,8 +75,9 @@ pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
 struct Watch {
     client: kube::Client,
     connection: Option<Connection>,
-    /// The wait before the next connection.
-    backoff: Duration,
+    backoff: Backoff,
+    /// Whether a connection has been attempted. The first attempt does not wait.
+    has_tried: bool,
 }
 
 struct Connection {
@@ -86,8 +89,10 @@ struct Connection {
 impl Watch {
     async fn step(&mut self) -> Result<Vec<Event>, WatchError> {
         let Some(connection) = &mut self.connection else {
-            sleep(self.backoff).await;
-            self.backoff = (self.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF);
+            if self.has_tried {
+                sleep(self.backoff.next_delay()).await;
+            }
+            self.has_tried = true;
             self.connection = timeout(TIMEOUT, connect(&self.client)).await??;
             let unsupported = self.connection.is_none().then_some(Event::Unsupported);
             return Ok(unsupported.into_iter().collect());
@@ -105,7 +110,7 @@ impl Watch {
             );
         }
         if connection.partial.is_none() {
-            self.backoff = FIRST_BACKOFF;
+            self.backoff.reset();
         }
         Ok(events)
     }

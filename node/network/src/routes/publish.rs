@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use health::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -206,7 +207,7 @@ pub(crate) async fn publish(
     mut stored: watch::Receiver<Option<Published>>,
 ) {
     let nodes = Api::<Node>::all(client);
-    let mut pause = MIN_INTERVAL;
+    let mut backoff = Backoff::new(MIN_INTERVAL, REQUEST_TIMEOUT);
     loop {
         let own = desired.borrow_and_update().clone();
         let both = own.zip(stored.borrow_and_update().clone());
@@ -222,13 +223,12 @@ pub(crate) async fn publish(
                     error,
                     "failed to update the Node's network annotations or condition; retrying"
                 );
-                sleep(pause).await;
-                pause = REQUEST_TIMEOUT.min(pause * 2);
+                sleep(backoff.next_delay()).await;
                 continue;
             }
-            pause = MIN_INTERVAL;
+            backoff.reset();
             if matches!(outcome, Ok(Ok(true))) {
-                sleep(pause).await;
+                sleep(MIN_INTERVAL).await;
             }
         }
         tokio::select! {

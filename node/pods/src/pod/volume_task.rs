@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Backoff;
 use k8s_openapi::api::core::v1::Pod;
 use node_volumes::Mounted;
 use tokio::sync::{Notify, watch};
@@ -89,12 +90,12 @@ async fn run(
     state: watch::Sender<State>,
     worker: Arc<Notify>,
 ) {
-    let mut retry = Duration::ZERO;
+    let mut backoff = Backoff::new(MIN_DELAY, MAX_RETRY_DELAY);
     loop {
         let (pod, number) = requests.borrow_and_update().clone();
         let delay = match deps.volumes.set_up(&pod).await {
             Ok(mounted) => {
-                retry = Duration::ZERO;
+                backoff.reset();
                 let left = mounted.refresh_at.map(|at| deps.clock.until(at));
                 let is_first = state.borrow().mounted.is_none();
                 state.send_modify(|state| state.mounted = Some(Arc::new(mounted)));
@@ -109,8 +110,7 @@ async fn run(
                 if Fault::RefreshBlocksStarts.is_planted() {
                     state.send_modify(|state| state.mounted = None);
                 }
-                retry = (retry * 2).clamp(MIN_DELAY, MAX_RETRY_DELAY);
-                retry
+                backoff.next_delay()
             }
         };
         state.send_modify(|state| state.attempted = number);
