@@ -52,7 +52,9 @@ enum ConfigError {
         "the key is ignored: its name must end in .server or .override, or a directive must name it as a file"
     )]
     UnusedKey,
-    #[error("{0:?} is ignored: the directives are file, forward, hosts, rewrite and template")]
+    #[error(
+        "{0:?} is ignored: the directives are file, forward, hosts, kubernetes, rewrite and template"
+    )]
     Directive(String),
     #[error("the option {0:?} is not supported and has no effect")]
     Option(String),

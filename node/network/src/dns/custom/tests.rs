@@ -186,7 +186,7 @@ fn invalid_directives_are_reported_and_the_rest_takes_effect() {
     assert_eq!(find(&custom, "a.tls.example", RecordType::A), "ServFail");
     let lines: String = problems.iter().map(|p| p.to_string() + "\n").collect();
     expect![[r#"
-        a.server, line 2: "log" is ignored: the directives are file, forward, hosts, rewrite and template
+        a.server, line 2: "log" is ignored: the directives are file, forward, hosts, kubernetes, rewrite and template
         a.server, line 5: the hosts entry "192.0.2.300 b.good" is ignored: expected an IP address and names
         a.server, line 8: forward is ignored: "tls://192.0.2.9" is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)
         a.server, line 9: the zone . is ignored: an earlier block has it; for "." use a key that ends in .override
