@@ -391,7 +391,7 @@ pub struct ServerArgs {
     pub log: LogArgs,
 }
 
-/// What `--disable` can leave out, by k3s' names.
+/// A bundled component that `--disable` can turn off, under its name in k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Component {
     LocalStorage,

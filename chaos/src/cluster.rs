@@ -35,7 +35,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// A busy machine may take this long for a first start.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// What a distant member gets on top of a limit, to join, receive the log and start.
+/// The number of round trips that are added to a distant member's time limit, so that it can join, receive the log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the fault `delay` adds to the round trip.
@@ -43,7 +43,7 @@ const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
 /// A member that ends by itself is started again after this.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// What the members are.
+/// The components that a cluster under test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Level {
     /// Members of the store alone, as etcd.
@@ -61,10 +61,10 @@ pub enum Level {
 pub struct Setting {
     pub level: Level,
     pub program: PathBuf,
-    /// What members run from their first rolling restart on.
+    /// The binary that members run from their first rolling restart on.
     pub upgrade_to: Option<PathBuf>,
     pub members: usize,
-    /// The last of them is a witness.
+    /// Whether the last member is a witness.
     pub witness: bool,
     /// Nodes beside them that run real containers; masters need root for that.
     pub agents: usize,
@@ -257,7 +257,7 @@ impl Cluster {
         Ok(name)
     }
 
-    /// What the member runs, or will run when it is started again.
+    /// Returns the binary that the member runs, or will run when it is started again.
     fn program(&self, member: &Member) -> &Path {
         match &self.setting.upgrade_to {
             Some(newer) if member.upgraded => newer,

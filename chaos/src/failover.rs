@@ -24,14 +24,14 @@ pub const PODS: &str = "/api/v1/namespaces/default/pods";
 /// One attempt, and the pause before the next.
 const ATTEMPT: Duration = Duration::from_millis(400);
 const RETRY: Duration = Duration::from_millis(20);
-/// What a step may take before the measurement gives up.
+/// The time that a step of a failover may take before the measurement fails.
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// The cluster is left alone this long before the next kill.
 const SETTLE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone)]
 pub struct FailoverArgs {
-    /// What the members are. Members of the store are under writers, readers and watchers all the time, and everything
+    /// The components to run. Members of the store are under writers, readers and watchers all the time, and everything
     /// that these saw is checked.
     #[arg(long, value_enum, default_value_t = Level::Cluster)]
     level: Level,
@@ -65,7 +65,7 @@ pub struct FailoverArgs {
 enum Fault {
     /// kill -9: its kernel closes the connections.
     Kill,
-    /// Its machine is gone, and sends no packet any more (root).
+    /// The leader's machine is gone, and sends no packet any more (root).
     Vanish,
 }
 

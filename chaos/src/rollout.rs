@@ -23,7 +23,7 @@ use bindings::Bindings;
 use requests::{Clients, Tally};
 use workload::{await_done, await_gone, await_updated, change};
 
-/// Of so many pods the update has begun, of the whole, when the leader is killed.
+/// The leader is killed once more than one in `KILL_AT` pods has been updated.
 const KILL_AT: usize = 8;
 /// How long a whole rolling update may take on a busy machine.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(240);
@@ -62,7 +62,7 @@ pub fn run(args: &RolloutArgs) -> Result<()> {
     in_one_thread(measure(args))
 }
 
-/// What one run took, from the kill on, and what its clients saw.
+/// The result of one run: the times from the leader's kill to each stage of the recovery, and the clients' results.
 struct Run {
     leader: String,
     writes: Duration,

@@ -29,7 +29,7 @@ pub struct RunArgs {
     /// How long faults go on.
     #[arg(long, default_value_t = 3.0)]
     pub minutes: f64,
-    /// What the members are, and so what clients do.
+    /// The components to run, which also decide the clients' load.
     #[arg(long, value_enum, default_value_t = Level::Store)]
     pub level: Level,
     /// Which faults: names separated by commas, or `mixed` for all that this machine can do.
@@ -182,7 +182,7 @@ impl Default for RunArgs {
 }
 
 impl RunArgs {
-    /// What runs the same schedule again.
+    /// Returns the command line that repeats the schedule of faults of `seed`.
     fn command(&self, seed: u64) -> String {
         let (minutes, faults) = (self.minutes, self.faults.join(","));
         let level = match self.level {

@@ -47,7 +47,7 @@ pub struct SlowDiskArgs {
     clients: usize,
 }
 
-/// What the clients saw; shared by all.
+/// The counts and latencies that all clients record together.
 #[derive(Default)]
 struct Seen {
     stopping: Cell<bool>,

@@ -12,7 +12,7 @@ use super::node_agent::NodeArgs;
 use super::witness::WitnessArgs;
 use super::{AgentArgs, DATA_DIR, ServerArgs};
 
-/// What a machine is to be.
+/// The role in which a machine is installed or checked.
 #[derive(Subcommand, Debug, Clone)]
 pub enum Role {
     /// A master, with the flags of `xebec server`; add --join and --token for an additional master.

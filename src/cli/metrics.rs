@@ -15,7 +15,7 @@ pub struct MetricsArgs {
 }
 
 impl MetricsArgs {
-    /// Those that are not disabled.
+    /// Returns the metrics ports of the scheduler and the controllers, except those that are disabled.
     pub fn ports(&self) -> Vec<(ComponentPort, u16)> {
         let all = [
             (ComponentPort::Scheduler, self.scheduler_port),

@@ -68,7 +68,7 @@ impl AgentArgs {
 }
 
 impl ServerArgs {
-    /// What these flags say about joining and about the cluster's settings.
+    /// Returns the master's options for joining and for the cluster's settings, as given by the flags.
     pub fn master_options(&self) -> masters::Options {
         let given = [
             ("node-ip", &self.node_ip),

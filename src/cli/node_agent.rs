@@ -49,7 +49,7 @@ pub struct NodeArgs {
     pub offline_key_file: PathBuf,
     #[command(flatten)]
     kubelet_flags: KubeletFlags,
-    /// What those flags and their files say, after [`Self::resolve`].
+    /// The kubelet's settings, which [`Self::resolve`] reads from the kubelet's flags and configuration files.
     #[arg(skip)]
     pub kubelet: Settings,
 }

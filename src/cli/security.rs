@@ -115,12 +115,12 @@ impl Fingerprints {
     }
 }
 
-/// What the flags and their files say.
+/// The API server's security and audit settings, read from the flags and from the files that they name.
 #[derive(Clone)]
 pub struct Security {
     pub options: SecurityOptions,
     pub audit: Option<AuditConfig>,
-    /// About what the files say without effect.
+    /// Warnings about settings in the configuration files that have no effect.
     pub warnings: Vec<String>,
     at_start: Fingerprints,
 }
@@ -167,7 +167,7 @@ impl Security {
         })
     }
 
-    /// Of what is in effect now. The paths of files do not count.
+    /// Returns fingerprints of the security settings that are in effect now. The paths of files are not part of a fingerprint.
     pub fn fingerprints(&self) -> BTreeMap<&'static str, String> {
         let SecurityOptions {
             authentication,

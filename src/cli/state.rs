@@ -99,7 +99,7 @@ impl StateArgs {
         self.initial_corrupt_check || feature_gates::initial_corrupt_check(&self.feature_gates)
     }
 
-    /// What is compacted by itself, if anything.
+    /// Returns the settings of automatic compaction, or `None` if it is turned off.
     pub fn auto_compaction(&self) -> anyhow::Result<Option<AutoCompaction>> {
         let retention = &self.auto_compaction_retention;
         let wrong = || anyhow::anyhow!("--auto-compaction-retention: {retention:?} is not valid");

@@ -47,7 +47,7 @@ impl ReportArgs {
     }
 }
 
-/// What both look at.
+/// The flags that select the cluster and namespace for `xebec ui` and `xebec report`.
 #[derive(Args, Debug, Clone)]
 pub struct ScopeArgs {
     #[command(flatten)]

@@ -85,10 +85,10 @@ const PARTS: [&str; 14] = [
     "custom",
     "definitions",
 ];
-/// So many of them are one run: each works on what those before it left.
+/// The number of entries at the start of `PARTS` that form one run, because each uses the objects that the earlier ones left.
 const VERBS: usize = 7;
 
-/// What a benchmark works with.
+/// The flags, the kubeconfig and the open connections of an API benchmark.
 pub struct Setting {
     pub args: ApiArgs,
     pub config: Kubeconfig,

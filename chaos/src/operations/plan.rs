@@ -22,7 +22,7 @@ pub enum Procedure {
     RotateServiceAccountKey,
     /// The first step of a change of the CA.
     RotateCa,
-    /// Its last step.
+    /// The last step of a change of the CA.
     FinishCa,
     Snapshot,
     /// One master restores the last snapshot while the others run, and they rejoin.
@@ -49,7 +49,7 @@ impl fmt::Display for Procedure {
     }
 }
 
-/// What decides whether a procedure is possible.
+/// The facts about the cluster that decide which of the manual's procedures can run next.
 #[derive(Debug, Default)]
 struct State {
     has_two_versions: bool,

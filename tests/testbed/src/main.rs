@@ -37,7 +37,7 @@ enum Command {
     /// Start a process again that has ended, or start a command under a name.
     Start {
         name: String,
-        /// It runs in the caller's network, directory and environment.
+        /// The command to start, which runs in the caller's network, directory and environment.
         #[arg(last = true)]
         command: Vec<String>,
     },

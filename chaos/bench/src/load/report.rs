@@ -6,7 +6,7 @@ use comfy_table::presets::ASCII_MARKDOWN;
 
 use crate::store::report::{median, row};
 
-/// What a step's result may be used for.
+/// The role of a benchmark step, which decides how its result is compared and added up.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Role {
     #[default]
