@@ -36,11 +36,14 @@ fn run() -> ExitCode {
     }
 }
 
-/// Prints what failed and why as one line, and returns the exit code.
+/// Prints what failed and why as one line, then any advice, and returns the exit code.
 fn fail(error: &anyhow::Error) -> ExitCode {
     if let Some(commands::ExitStatus(status)) = error.downcast_ref() {
         return ExitCode::from(*status);
     }
     eprintln!("error: {}", errors::describe(error));
+    if let Some(advice) = errors::advice(error) {
+        eprintln!("fix: {advice}");
+    }
     ExitCode::FAILURE
 }

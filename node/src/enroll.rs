@@ -119,6 +119,9 @@ pub enum EnrollError {
     /// The server cannot be reached.
     #[error("{server} does not respond: {message}")]
     Unreachable { server: String, message: String },
+    /// The master responds, but cannot use its datastore, as when the cluster has no quorum.
+    #[error("the master runs, but cannot serve requests now: {0}")]
+    MasterUnavailable(String),
     /// The value of `--server` is not a valid address.
     #[error("--server: {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
@@ -194,6 +197,7 @@ impl EnrollError {
         matches!(
             self,
             Self::Unreachable { .. }
+                | Self::MasterUnavailable(_)
                 | Self::Unavailable(_)
                 | Self::ClusterInfo { .. }
                 | Self::File { .. }

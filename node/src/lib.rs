@@ -21,6 +21,7 @@ mod agent;
 mod enroll;
 mod halt;
 mod known_servers;
+mod master_client;
 mod node;
 mod node_key;
 mod offline;
@@ -48,6 +49,7 @@ pub use enroll::{
     TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, reconnect, saved_settings,
 };
 pub use halt::{halt, wipe};
+pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};
 pub use node_io::find_program;
 pub use node_key::NodeKey;
 pub use node_network::{

@@ -3,6 +3,8 @@
 //!
 //! Upstream: `cmd/kubeadm/app/preflight`.
 
+use std::error::Error;
+use std::io;
 use std::path::Path;
 
 use node_core::config::KubeletConfig;
@@ -21,6 +23,8 @@ pub struct PreflightFailure {
     pub is_fatal: bool,
     pub what: String,
     pub fix: String,
+    /// The kind of the I/O error that caused the failure, if one did.
+    pub kind: Option<io::ErrorKind>,
 }
 
 impl PreflightFailure {
@@ -29,6 +33,7 @@ impl PreflightFailure {
             is_fatal: true,
             what: what.into(),
             fix: fix.into(),
+            kind: None,
         }
     }
 
@@ -37,6 +42,14 @@ impl PreflightFailure {
             is_fatal: false,
             ..Self::fatal(what, fix)
         }
+    }
+
+    /// Records the kind of the first I/O error among `error` and its sources.
+    #[must_use]
+    pub fn caused_by(self, error: &(dyn Error + 'static)) -> Self {
+        let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+        let kind = causes.find_map(|cause| cause.downcast_ref().map(io::Error::kind));
+        Self { kind, ..self }
     }
 }
 
@@ -150,10 +163,13 @@ pub fn check_kernel() -> Vec<PreflightFailure> {
                 _ => PreflightFailure::fatal(format!("the kernel module {module} is missing"), fix),
             }
         })),
-        Err(error) => found.push(PreflightFailure::fatal(
-            format!("cannot create a network namespace: {error}"),
-            "run as root; a container must be privileged",
-        )),
+        Err(error) => found.push(
+            PreflightFailure::fatal(
+                format!("cannot create a network namespace: {error}"),
+                "run as root; a container must be privileged",
+            )
+            .caused_by(&error),
+        ),
     }
     found
 }

@@ -118,6 +118,7 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
     };
     let failure = |error: anyhow::Error| {
         PreflightFailure::fatal(describe(&error), "correct the flag or its file")
+            .caused_by(error.as_ref())
     };
     let warning = |text| PreflightFailure::warning(text, "correct or remove it");
     let (mut args, mut found) = (args.clone(), Vec::new());

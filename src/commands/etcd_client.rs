@@ -1,10 +1,15 @@
 //! A client connection to one member of etcd or of a Xebec store, configured by etcdctl's flags.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
 use crate::cli::snapshot::ClientTlsArgs;
 use crate::pem_file;
+
+/// The timeout of a connection. tonic divides it among the addresses of a name, so that a silent one does not block the others.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
     ensure!(
@@ -20,7 +25,7 @@ pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
     if url.starts_with("https://") {
         endpoint = endpoint.tls_config(tls(args)?)?;
     }
-    let connected = endpoint.connect().await;
+    let connected = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await;
     connected.with_context(|| format!("cannot connect to {url}"))
 }
 

@@ -30,6 +30,7 @@ pub enum ConfigError {
     #[error("cannot read {}: {cause}", path.display())]
     Read {
         path: PathBuf,
+        #[source]
         cause: std::io::Error,
     },
     #[error("this is not YAML: {0}")]
@@ -39,7 +40,18 @@ pub enum ConfigError {
     #[error("{field}: {reason}")]
     Field { field: String, reason: String },
     #[error("{}: {cause}", path.display())]
-    File { path: PathBuf, cause: Box<Self> },
+    File {
+        path: PathBuf,
+        #[source]
+        cause: Box<Self>,
+    },
+    /// The file that a field names cannot be used.
+    #[error("{field}: {cause}")]
+    NamedFile {
+        field: String,
+        #[source]
+        cause: Box<Self>,
+    },
 }
 
 impl ConfigError {
@@ -54,6 +66,14 @@ impl ConfigError {
     pub fn below(self, parent: impl Display) -> Self {
         match self {
             Self::Field { field, reason } => Self::field(format!("{parent}.{field}"), reason),
+            Self::NamedFile { field, cause } => Self::NamedFile {
+                field: format!("{parent}.{field}"),
+                cause,
+            },
+            Self::Read { .. } | Self::File { .. } => Self::NamedFile {
+                field: parent.to_string(),
+                cause: Box::new(self),
+            },
             other => Self::field(parent, other),
         }
     }

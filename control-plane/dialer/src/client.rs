@@ -2,7 +2,7 @@
 //! endpoint that is ready at that time.
 
 use std::error::Error;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,6 +16,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use net_util::connect;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
@@ -207,20 +208,22 @@ impl Connector {
     }
 }
 
-/// Connects to the first of a host's addresses that accepts.
+/// Connects to the first of a host's addresses that accepts. As in Go, the error is that of one address.
 async fn by_name(host: &str, port: u16, is_allowed: fn(IpAddr) -> bool) -> Result<Stream, Failure> {
-    let mut failure = Failure::from("no such host");
-    let found = tokio::net::lookup_host((host, port)).await?;
-    for address in found.filter(|address| is_allowed(address.ip())) {
-        match dial::direct(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => {
-                let reason = DialFailure::Direct(error);
-                failure = DialError { address, reason }.into();
-            }
-        }
-    }
-    Err(failure)
+    let mut found = connect::resolve(host, port).await?;
+    found.retain(|address| is_allowed(address.ip()));
+    let attempt = |address: SocketAddr| async move {
+        dial::direct(address).await.map_err(|error| {
+            let reason = DialFailure::Direct(error);
+            DialError { address, reason }
+        })
+    };
+    let connected = connect::staggered(found, connect::ATTEMPT_DELAY, attempt).await;
+    connected.map_err(|mut errors| {
+        errors
+            .pop()
+            .map_or_else(|| Failure::from("no such host"), Failure::from)
+    })
 }
 
 impl tower::Service<Uri> for Connector {

@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 
 const RESPONSE_BYTES_LIMIT: usize = 1 << 20;
 const GET_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a connection. reqwest divides it among the addresses of a name, so that a silent one does not use up the whole call.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_CONNECTIONS: usize = 32;
 
 /// Why a server gave no usable response.
@@ -55,6 +57,7 @@ pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder 
         Proxy::custom(move |url| variables.proxy_url(url.as_str()).map(str::to_owned));
     Client::builder()
         .tls_backend_preconfigured(tls)
+        .connect_timeout(CONNECT_TIMEOUT)
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
         // As Go's client, it accepts sloppy headers.
         .http1_allow_obsolete_multiline_headers_in_responses(true)

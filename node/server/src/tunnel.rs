@@ -23,7 +23,6 @@ use node_core::config::AgentConfig;
 use node_core::tls;
 use node_pods::tunnel_targets::TunnelTargets;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
@@ -142,7 +141,7 @@ async fn open(config: &AgentConfig, url: &str) -> Result<Upgraded, OpenError> {
     let mut tls = tls.map_err(OpenError::unreachable)?;
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let port = url.port_u16().unwrap_or(443);
-    let stream = TcpStream::connect((host, port)).await;
+    let stream = net_util::connect::tcp(host, port).await;
     let stream = stream.map_err(OpenError::unreachable)?;
     stream.set_nodelay(true).map_err(OpenError::unreachable)?;
     let stream = TlsConnector::from(Arc::new(tls))

@@ -12,6 +12,7 @@ use node_server::healthz::startup_check;
 
 use super::request::{Purpose, Subject};
 use super::{EnrollError, EnrollToken, Enrolled, TokenClient, TokenSource, request, trust};
+use crate::UNAVAILABLE_FIX;
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
 /// The number of join attempts that reuse one join token before the pre-shared token is exchanged for a new one. The join token is reused
@@ -34,17 +35,8 @@ impl Enrolled {
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
         loop {
             match self.join(server).await {
-                Err(error @ EnrollError::Unreachable { .. }) if lacks_port(server) => {
-                    let fix = "--server has no port, so 443 is used; masters listen on 6443";
-                    check.fail_with_fix(error, fix);
-                }
-                Err(error @ EnrollError::File { .. }) => {
-                    check.fail_with_fix(error, "make room on that disk, or make it writable");
-                }
                 Err(error) if error.is_transient() => {
-                    let fix =
-                        "check that --server leads to a running master, and this machine's clock";
-                    check.fail_with_fix(error, fix);
+                    check.fail_with_fix(&error, advice(&error, server))
                 }
                 outcome => return outcome.inspect(|()| check.pass()),
             }
@@ -63,7 +55,7 @@ impl Enrolled {
                 Err(error)
                     if error.is_transient() || matches!(error, EnrollError::UnknownToken) =>
                 {
-                    self.check().fail(error)
+                    self.check().fail_with_fix(&error, advice(&error, server))
                 }
                 outcome => return outcome,
             }
@@ -127,7 +119,12 @@ impl Enrolled {
             Some(401) => self.rejoin(servers, true).await,
             Some(_) => Ok(()),
         };
-        self.check().record(&outcome);
+        match &outcome {
+            Err(error @ EnrollError::MasterUnavailable(_)) => {
+                self.check().fail_with_fix(error, UNAVAILABLE_FIX)
+            }
+            outcome => self.check().record(outcome),
+        }
         match outcome {
             Err(EnrollError::NameTaken(taken)) => Err(taken),
             _ => Ok(()),
@@ -173,6 +170,19 @@ impl Enrolled {
         }
         servers.reconnect();
         Ok(())
+    }
+}
+
+/// Returns the advice for an attempt to join at `server` that has failed with `error` and will be repeated.
+fn advice(error: &EnrollError, server: &str) -> &'static str {
+    match error {
+        EnrollError::Unreachable { .. } if lacks_port(server) => {
+            "--server has no port, so 443 is used; masters listen on 6443"
+        }
+        EnrollError::File { .. } => "make room on that disk, or make it writable",
+        EnrollError::MasterUnavailable(_) => UNAVAILABLE_FIX,
+        EnrollError::UnknownToken => "wait until every master knows the new join token",
+        _ => "check that --server leads to a running master, and this machine's clock",
     }
 }
 

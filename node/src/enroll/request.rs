@@ -147,6 +147,7 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
 fn refused(error: kube::Error) -> EnrollError {
     match api::code(&error) {
         Some(401) => EnrollError::UnknownToken,
+        _ if crate::is_unavailable(&error) => EnrollError::MasterUnavailable(api::message(&error)),
         None | Some(429 | 500..) => EnrollError::Unavailable(api::message(&error)),
         Some(_) => EnrollError::Refused(api::message(&error)),
     }

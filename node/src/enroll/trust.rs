@@ -2,12 +2,13 @@
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::Kubeconfig;
-use kube::{Api, Client, Config};
+use kube::{Api, Config};
 use node_core::api;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::EnrollError;
+use crate::{is_unavailable, master_client};
 
 /// Why a certificate cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -110,11 +111,12 @@ async fn advertised_cas(
     // Otherwise the system's CAs are loaded, and a minimal machine has none.
     config.root_cert = Some(Vec::new());
     config.default_retry = retries;
-    let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
+    let client = master_client(&config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     let info = api::with_heartbeat_timeout(api.get("cluster-info"))
         .await
         .map_err(|e| match e {
+            error if is_unavailable(&error) => EnrollError::MasterUnavailable(api::message(&error)),
             kube::Error::Api(status) => unusable(status.message.clone()),
             other => EnrollError::Unreachable {
                 server: server.to_owned(),

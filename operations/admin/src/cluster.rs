@@ -4,14 +4,10 @@ mod failover;
 mod locate;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kube::client::ClientBuilder;
-use kube::client::retry::RetryPolicy;
 use kube::config::KubeConfigOptions;
 use kube::{Client, Config};
-use tower::ServiceBuilder;
 
 pub use failover::{Connection, record_masters};
 pub use locate::SHARED;
@@ -29,22 +25,10 @@ pub struct ClusterAccess {
     pub is_pinned: bool,
 }
 
-/// Creates a client that retries a 429, 503 or 504 for a few seconds, which covers an election. kube's default retries silently for
-/// minutes.
+/// Creates a client that retries a 429, 503 or 504 for a few seconds, which covers an election.
 fn connect(mut config: Config) -> kube::Result<Client> {
-    const RETRIES: u32 = 8;
-    const QUEUED_REQUESTS: usize = 1024;
-    config.default_retry = false;
-    let policy = RetryPolicy::new(
-        Duration::from_millis(20),
-        Duration::from_secs(2),
-        RETRIES,
-        true,
-    );
-    let layers = ServiceBuilder::new()
-        .retry(policy.expect("the delays ascend"))
-        .buffer(QUEUED_REQUESTS);
-    Ok(ClientBuilder::try_from(config)?.with_layer(&layers).build())
+    config.default_retry = true;
+    node::master_client(&config)
 }
 
 impl ClusterAccess {

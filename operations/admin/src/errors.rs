@@ -15,6 +15,20 @@ pub fn describe(error: &anyhow::Error) -> String {
     health::describe_chain(message, parts)
 }
 
+/// Returns the advice that applies to `error` whichever command has failed with it, if there is any.
+pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
+    let is_unavailable = error.chain().any(|cause| {
+        cause
+            .downcast_ref::<kube::Error>()
+            .is_some_and(node::is_unavailable)
+            || matches!(
+                cause.downcast_ref::<node::EnrollError>(),
+                Some(node::EnrollError::MasterUnavailable(_))
+            )
+    });
+    is_unavailable.then_some(node::UNAVAILABLE_FIX)
+}
+
 /// Whether the API has denied the caller a permission.
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
     describe(error).contains("forbidden: User")
@@ -25,6 +39,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn advice_about_the_quorum_follows_the_status_code_and_not_the_message() {
+        for (code, is_advised) in [(503, true), (504, true), (403, false)] {
+            let status =
+                json!({"status": "Failure", "code": code, "reason": "", "message": "no leader"});
+            let error = kube::Error::Api(serde_json::from_value(status).unwrap());
+            let error = anyhow::Error::from(error).context("cannot list");
+            assert_eq!(advice(&error).is_some(), is_advised, "{code}");
+        }
+    }
 
     /// Checks that errors of the Kubernetes client are described without debug text. It uses the client's real errors, so it fails if a new
     /// version of the client words them differently.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use k8s_openapi::api::core::v1::Namespace;
+use kube::api::GetParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
@@ -52,10 +53,10 @@ pub struct User {
 }
 
 pub async fn run(args: Options) -> Result<()> {
-    let (config, client) = (args.cluster.config().await?, args.cluster.client().await?);
+    let config = args.cluster.config().await?;
     let name = match args.name.clone() {
         Some(name) => name,
-        None => cluster_name(&client).await?,
+        None => cluster_name(&args.cluster.client().await?).await?,
     };
     let authorities = config.root_cert.iter().flatten().map(|der| pem(der));
     let mut cluster = json!({
@@ -82,7 +83,10 @@ pub async fn run(args: Options) -> Result<()> {
         .map(|file| merge::Target::open(&file, &name, &cluster, &context_name))
         .transpose()?;
     let credentials = match &args.user {
-        Some(user) => user::create(&client, user, args.namespace.as_deref()).await?,
+        Some(user) => {
+            let client = args.cluster.client().await?;
+            user::create(&client, user, args.namespace.as_deref()).await?
+        }
         None => serde_json::to_value(config.auth_info)?,
     };
     let mut context = json!({"cluster": name, "user": context_name});
@@ -108,10 +112,10 @@ pub async fn run(args: Options) -> Result<()> {
 }
 
 /// Returns a name for the cluster, derived from the UID of `kube-system`. That UID is the usual identity of a cluster, and a restore keeps
-/// it.
+/// it. It is read from the master's cache, which needs no quorum.
 async fn cluster_name(client: &Client) -> Result<String> {
     let found = Api::<Namespace>::all(client.clone())
-        .get("kube-system")
+        .get_with("kube-system", &GetParams::any())
         .await;
     let found =
         found.context("cannot read the namespace kube-system; give the cluster a --name")?;

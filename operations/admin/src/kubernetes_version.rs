@@ -41,6 +41,7 @@ pub async fn run(options: Options) -> Result<()> {
             .request::<Listing>(Request::post(PATH).body(body)?)
             .await
         {
+            Err(error) if node::is_unavailable(&error) => bail!(error),
             Err(kube::Error::Api(status)) => bail!("{}", status.message),
             response => drop(response.context("the API does not respond")?),
         }
@@ -62,6 +63,7 @@ pub async fn run(options: Options) -> Result<()> {
 pub async fn get(client: &Client) -> Result<Option<Listing>> {
     match client.request(Request::get(PATH).body(Vec::new())?).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        Err(error) if node::is_unavailable(&error) => bail!(error),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
         response => response.map(Some).context("the API does not respond"),
     }

@@ -104,6 +104,7 @@ pub async fn promote(client: &Client, member: &str) -> Result<Members> {
 async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {
     match client.request(request).await {
         Ok(members) => Ok(members),
+        Err(error) if node::is_unavailable(&error) => bail!(error),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
         Err(error) => Err(error).context("the API does not respond"),
     }

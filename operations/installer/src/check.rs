@@ -10,6 +10,7 @@ mod paths;
 mod ports;
 mod token;
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -109,11 +110,14 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
-            match token::check(role, url, token, cluster::applicant(&options)).await {
+            let applicant = cluster::applicant(&options);
+            let is_asked = applicant.is_some();
+            match token::check(role, url, token, applicant).await {
                 Ok(verdict) => {
                     found.push(("token", Vec::new()));
-                    let answer = cluster::failures(role.service, verdict);
-                    found.extend(answer.map(|failures| ("cluster", failures)));
+                    if is_asked {
+                        found.push(("cluster", cluster::failures(role.service, verdict)));
+                    }
                 }
                 Err(failure) => found.push(("token", vec![failure])),
             }
@@ -140,6 +144,7 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
             is_fatal,
             what,
             fix,
+            ..
         } in lacks
         {
             let level = if is_fatal { "ERROR" } else { "warning" };
@@ -156,9 +161,7 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
 
 /// Turns an error into a warning if it shows only that this user lacks a permission, which the service has as root.
 fn excuse_missing_permission(failure: &mut PreflightFailure) {
-    let what = failure.what.to_lowercase();
-    let causes = ["permission denied", "operation not permitted"];
-    if failure.is_fatal && causes.iter().any(|cause| what.contains(cause)) {
+    if failure.is_fatal && failure.kind == Some(ErrorKind::PermissionDenied) {
         failure.is_fatal = false;
         failure.fix = "check again as root".to_owned();
     }
@@ -171,7 +174,9 @@ fn flags(options: &Options) -> Vec<PreflightFailure> {
         master.and_then(|master| masters::preflight::check_start(master, peer_port).err());
     let errors = options.flag_error.iter().chain(&of_master);
     errors
-        .map(|error| PreflightFailure::fatal(describe(error), "correct the flags"))
+        .map(|error| {
+            PreflightFailure::fatal(describe(error), "correct the flags").caused_by(error.as_ref())
+        })
         .collect()
 }
 
@@ -231,10 +236,10 @@ fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
         return Vec::new();
     };
     let found = node::check_registries(kubelet.runtime.private_registry.as_deref());
-    let errors = found
-        .errors
-        .into_iter()
-        .map(|what| PreflightFailure::fatal(what, "correct the file"));
+    let errors = found.errors.into_iter().map(|what| PreflightFailure {
+        kind: found.read_error,
+        ..PreflightFailure::fatal(what, "correct the file")
+    });
     let warnings = found
         .warnings
         .into_iter()
@@ -255,7 +260,9 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
         _ => ("--advertise-address", options.advertise_address),
     };
     if let Some(error) = &options.address_error {
-        return vec![PreflightFailure::fatal(describe(error), "correct the flag")];
+        return vec![
+            PreflightFailure::fatal(describe(error), "correct the flag").caused_by(error.as_ref()),
+        ];
     }
     if given.is_some() || options.address_search.find().is_some() {
         return Vec::new();
@@ -293,8 +300,10 @@ mod tests {
             (Errno::EPERM, false),
             (Errno::ENOENT, true),
         ] {
-            let what = format!("cannot read a: {}", std::io::Error::from(errno));
-            let mut failure = PreflightFailure::fatal(what, "correct the flag");
+            let error = anyhow::Error::from(std::io::Error::from(errno));
+            let error = error.context("cannot read the file \"permission denied\"");
+            let failure = PreflightFailure::fatal(describe(&error), "correct the flag");
+            let mut failure = failure.caused_by(error.as_ref());
             excuse_missing_permission(&mut failure);
             assert_eq!(failure.is_fatal, is_fatal, "{errno}");
         }

@@ -71,7 +71,10 @@ pub async fn ask<T: DeserializeOwned>(
     loop {
         let token = match exchange(first, role.token, pre_shared).await {
             Err(error @ ExchangeError::Unavailable(_)) => {
-                check.fail_with_fix(format_args!("waiting to join at {first}: {error}"), UNAVAILABLE_FIX);
+                check.fail_with_fix(
+                    format_args!("waiting to join at {first}: {error}"),
+                    UNAVAILABLE_FIX,
+                );
                 tokio::time::sleep(FIRST_RETRY).await;
                 continue;
             }
@@ -154,7 +157,10 @@ async fn cluster_ca(first: &str, token: &JoinToken, check: &Check) -> Result<Str
     loop {
         match node::cluster_ca(first, &token.ca_hash).await {
             Err(error @ EnrollError::MasterUnavailable(_)) if Instant::now() < deadline => {
-                check.fail_with_fix(format!("waiting to join at {first}: {error}"), UNAVAILABLE_FIX);
+                check.fail_with_fix(
+                    format!("waiting to join at {first}: {error}"),
+                    UNAVAILABLE_FIX,
+                );
             }
             found => return found,
         }

@@ -142,12 +142,14 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 impl PeerNetwork for Tcp {
     async fn dial(&self, url: &str) -> io::Result<Box<dyn PeerStream>> {
         let (tls, address) = parse(url)?;
-        let stream = TcpStream::connect(address).await?;
+        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+        let no_port = |_| io::Error::new(io::ErrorKind::InvalidInput, "the URL has no valid port");
+        let port: u16 = port.parse().map_err(no_port)?;
+        let stream = net_util::connect::tcp(host, port).await?;
         stream.set_nodelay(true)?;
         if !tls {
             return Ok(Box::new(stream));
         }
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned()).map_err(invalid)?;
         let connector = TlsConnector::from(Arc::new(self.tls.client()?));

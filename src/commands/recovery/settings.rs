@@ -43,6 +43,7 @@ async fn ask(cluster: &ClusterAccess, request: Request<Vec<u8>>) -> Result<Listi
         Err(kube::Error::Api(status)) if status.code == 404 => {
             bail!("this command needs a master of Xebec 0.4 or later")
         }
+        Err(error) if node::is_unavailable(&error) => bail!(error),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
         response => response.context("the API does not respond"),
     }

@@ -5,7 +5,9 @@ mod completion;
 mod failover;
 mod failures;
 mod kubeconfig;
+mod quorum;
 mod report;
+mod round_robin;
 
 use std::fs;
 use std::path::Path;

@@ -1,16 +1,15 @@
 //! Opens a TLS connection to whichever API server responds. Never through a proxy: masters are part of the cluster's own network.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
+use net_util::connect;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -62,28 +61,35 @@ async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
     servers: Vec<Server>,
     open: impl Fn(Server) -> F,
 ) -> io::Result<(Server, T)> {
-    let (mut servers, mut attempts) = (servers.into_iter(), FuturesUnordered::new());
-    let mut errors = Vec::new();
-    loop {
-        if let Some(server) = servers.next() {
-            let opening = timeout(CONNECT_TIMEOUT, open(server.clone()));
-            attempts.push(async move { (server.url(), server, opening.await) });
+    let attempt = move |server: Server| {
+        let opening = open(server.clone());
+        async move {
+            match opening.await {
+                Ok(stream) => Ok((server, stream)),
+                Err(error) => Err(format!("{}: {error}", server.url())),
+            }
         }
-        match timeout(HEAD_START, attempts.next()).await {
-            Ok(Some((_, server, Ok(Ok(stream))))) => return Ok((server, stream)),
-            Ok(Some((url, _, Ok(Err(error))))) => errors.push(format!("{url}: {error}")),
-            Ok(Some((url, _, Err(_)))) => errors.push(format!("{url}: connection timed out")),
-            Ok(None) => break,
-            Err(_) => {}
-        }
-    }
-    errors.sort();
-    Err(io::Error::other(errors.join("; ")))
+    };
+    let connected = connect::staggered(servers, HEAD_START, attempt).await;
+    connected.map_err(|mut errors| {
+        errors.sort();
+        io::Error::other(errors.join("; "))
+    })
 }
 
 async fn open(tls: &TlsConnector, server: Server) -> io::Result<ApiStream> {
     let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
-    let tcp = TcpStream::connect((server.host.as_str(), server.port)).await?;
+    let tls = tls.clone();
+    let open = move |address: SocketAddr| open_at(tls.clone(), name.clone(), address);
+    connect::any_address(&server.host, server.port, CONNECT_TIMEOUT, open).await
+}
+
+async fn open_at(
+    tls: TlsConnector,
+    name: ServerName<'static>,
+    address: SocketAddr,
+) -> io::Result<ApiStream> {
+    let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     let socket = tcp.into_std()?;
     let stream = tls.connect(name, TcpStream::from_std(socket.try_clone()?)?);
@@ -129,7 +135,10 @@ mod tests {
         let urls: Vec<String> = hosts.iter().map(|h| format!("https://{h}:1")).collect();
         let open = |server: Server| async move {
             match server.host.as_str() {
-                "silent" => std::future::pending().await,
+                "silent" => {
+                    tokio::time::sleep(CONNECT_TIMEOUT).await;
+                    Err(io::Error::other("connection timed out"))
+                }
                 "foreign" => Err(io::Error::other("unknown issuer")),
                 _ => Ok(()),
             }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Probe};
 use node_core::fieldref::quote;
-use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::interfaces::Runtime;
@@ -123,7 +122,7 @@ async fn http(target: &Target, limit: Duration) -> Outcome {
 }
 
 async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
-    match tokio::time::timeout(limit, TcpStream::connect((host, port))).await {
+    match tokio::time::timeout(limit, net_util::connect::tcp(host, port)).await {
         Ok(Ok(_)) => Outcome::Success,
         Ok(Err(error)) => Outcome::Failure(http_get::dial_error(&format!("{host}:{port}"), &error)),
         Err(_) => Outcome::Failure(format!("dial tcp {host}:{port}: i/o timeout")),

@@ -6,6 +6,7 @@
 mod redirect;
 mod send;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 
 /// The maximum number of bytes that are read from a response body, the same as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
@@ -198,7 +198,7 @@ impl Target {
     }
 
     async fn exchange(&self, user_agent: &str) -> Result<Response, RequestError> {
-        let tcp = TcpStream::connect((self.host.as_str(), self.port))
+        let tcp = net_util::connect::tcp(&self.host, self.port)
             .await
             .map_err(|source| RequestError::Dial {
                 authority: self.authority(),
@@ -268,10 +268,10 @@ impl Target {
 
 /// Returns the message for a failed connection to `authority`. It is worded like Go's dial errors, because users search for those messages.
 pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
-    let why = match error.raw_os_error() {
-        Some(libc::ECONNREFUSED) => "connect: connection refused".to_string(),
-        Some(libc::EHOSTUNREACH) => "connect: no route to host".to_string(),
-        Some(libc::ETIMEDOUT) => "i/o timeout".to_string(),
+    let why = match error.kind() {
+        ErrorKind::ConnectionRefused => "connect: connection refused".to_string(),
+        ErrorKind::HostUnreachable => "connect: no route to host".to_string(),
+        ErrorKind::TimedOut => "i/o timeout".to_string(),
         _ => error.to_string(),
     };
     format!("dial tcp {authority}: {why}")

@@ -191,6 +191,8 @@ pub(super) struct Registries {
 pub struct RegistryFindings {
     /// The errors that make the file unusable.
     pub errors: Vec<String>,
+    /// The kind of the I/O error, if the file cannot be read.
+    pub read_error: Option<io::ErrorKind>,
     /// The warnings about keys that have no effect, or entries that cannot be used. As in k3s, the rest takes effect.
     pub warnings: Vec<String>,
 }
@@ -198,6 +200,10 @@ pub struct RegistryFindings {
 /// Checks `registries.yaml` as a start of the agent does, without writing anything. It needs a Tokio runtime.
 pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
     let read = Registries::read(named, &Rewriter::default());
+    let read_error = match &read {
+        Err(RegistryError::Read(error)) => Some(error.kind()),
+        _ => None,
+    };
     let (errors, warnings) = match read {
         Ok(registries) => {
             let problems = registries.problems.iter().map(ToString::to_string);
@@ -207,6 +213,7 @@ pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
     };
     let in_file = |text: &dyn Display| format!("{}: {text}", file(named).display());
     RegistryFindings {
+        read_error,
         errors: errors.iter().map(|error| in_file(error)).collect(),
         warnings: warnings.iter().map(|warning| in_file(warning)).collect(),
     }

@@ -21,21 +21,24 @@ pub fn applicant(options: &Options) -> Option<Applicant> {
     }
 }
 
-/// Converts the cluster's verdict on this machine to preflight failures. The list is empty if the machine would be admitted. Returns `None`
-/// if the verdict is unknown.
-pub fn failures(service: Service, verdict: Verdict) -> Option<Vec<PreflightFailure>> {
+/// Converts the cluster's verdict on this machine to preflight failures. The list is empty if the machine would be admitted. An unknown
+/// verdict is a warning.
+pub fn failures(service: Service, verdict: Verdict) -> Vec<PreflightFailure> {
     let refused = |machine: &str, why: String| {
         PreflightFailure::fatal(
             format!("the cluster would refuse this {machine}: {why}"),
             "correct that, and check again",
         )
     };
-    Some(vec![match (verdict, service) {
-        (Verdict::Unknown, _) => return None,
-        (Verdict::Admitted, _) => return Some(Vec::new()),
+    vec![match (verdict, service) {
+        (Verdict::Unknown, _) => PreflightFailure::warning(
+            "the master did not say whether it would admit this machine's name and settings",
+            "run `xebec status` on that master, or let the start verify them",
+        ),
+        (Verdict::Admitted, _) => return Vec::new(),
         (Verdict::NameInUse(why), _) => PreflightFailure::warning(why, NAME_FIX),
         (Verdict::Refused(why), Service::AGENT) => PreflightFailure::fatal(why, NAME_FIX),
         (Verdict::Refused(why), Service::WITNESS) => refused("witness", why),
         (Verdict::Refused(why), _) => refused("master", why),
-    }])
+    }]
 }

@@ -179,6 +179,7 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
         is_fatal: last.is_none(),
         what: format!("the chain `{chain_name}` drops {packets} packets; fix it, and save the firewall's rules for the next boot"),
         fix: fixes.join(" && "),
+        kind: None,
     })
 }
 

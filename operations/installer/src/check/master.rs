@@ -8,6 +8,8 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use node::PreflightFailure;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of the connection. It is shorter than that of the response, so that the error can name each address of the master.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The clock difference in seconds above which a warning is shown. It is more than the rounding of the response header and a slow response
 /// can explain.
 const NOTICED_SECONDS: u64 = 5;
@@ -37,6 +39,7 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
                 is_fatal: seconds > FATAL_SECONDS,
                 what: format!("the clocks of this machine and of {url} differ by {seconds} s"),
                 fix: "timedatectl set-ntp true (on both)".to_owned(),
+                kind: None,
             })
         }
         Err(error) => Some(PreflightFailure {
@@ -50,6 +53,7 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
             } else {
                 "correct the URL, or run `xebec check` on that master".to_owned()
             },
+            kind: None,
         }),
     };
     Vec::from_iter(lack)
@@ -65,8 +69,9 @@ async fn time_at(url: &str) -> Result<Timestamp> {
     config.accept_invalid_certs = true;
     config.root_cert = Some(Vec::new());
     config.default_retry = false;
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
     let request = http::Request::get("/livez").body(Vec::new().into())?;
-    let response = kube::Client::try_from(config)?.send(request).await?;
+    let response = node::master_client(&config)?.send(request).await?;
     let date = response
         .headers()
         .get(http::header::DATE)

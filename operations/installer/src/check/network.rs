@@ -24,6 +24,7 @@ pub async fn check(options: &Options) -> Vec<PreflightFailure> {
             is_fatal: problem.is_fatal,
             what: problem.cause,
             fix: problem.fix,
+            kind: None,
         })
         .collect()
 }

@@ -72,6 +72,7 @@ fn contents(Options { role, .. }: &Options, is_root: bool) -> Option<PreflightFa
         is_fatal: is_root,
         what,
         fix,
+        kind: None,
     })
 }
 

@@ -16,10 +16,13 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
             ErrorKind::AddrNotAvailable => "use an address that `ip address` shows".to_owned(),
             _ => format!("stop what `ss -ltnp sport = {port}` shows, or add --{flag} PORT"),
         };
-        Some(PreflightFailure::fatal(
-            format!("cannot listen on {address}:{port}: {}", error.kind()),
-            fix,
-        ))
+        Some(
+            PreflightFailure::fatal(
+                format!("cannot listen on {address}:{port}: {}", error.kind()),
+                fix,
+            )
+            .caused_by(&error),
+        )
     };
     let mut found: Vec<_> = options.listeners.iter().filter_map(lack).collect();
     let taken = options.optional_listeners.iter().filter_map(lack);

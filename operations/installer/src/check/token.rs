@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use admin::errors::describe;
+use admin::errors::{self, describe};
 use anyhow::{Context, Result, bail, ensure};
 use file_util::text_file;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
@@ -13,7 +13,7 @@ use masters::PATH;
 use masters::join_token::{self, JoinToken};
 use masters::pre_shared::{self, ExchangeError, PreSharedToken};
 use masters::preflight::{Applicant, Verdict};
-use node::{EnrollError, PreflightFailure, TokenClient};
+use node::{EnrollError, PreflightFailure, TokenClient, UNAVAILABLE_FIX};
 use serde_json::json;
 
 use crate::Role;
@@ -22,6 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks that the cluster at `url` accepts the join token. If it does, returns the cluster's verdict on whether it would admit this
 /// machine, which `applicant` describes.
+///
+/// A token that cannot be verified counts like a master that cannot be reached. It is an error, except for a pre-shared token, with which
+/// machines may start in any order.
 pub async fn check(
     role: &Role,
     url: &str,
@@ -39,15 +42,20 @@ pub async fn check(
             }
             None => Verdict::Unknown,
         }),
-        Ok(Err(error)) => Err(PreflightFailure::fatal(
-            describe(&error),
-            advice(role, &error),
-        )),
-        Err(_) => Err(PreflightFailure::warning(
-            format!("{url} did not verify the token in time"),
+        Ok(Err(error)) => Err(match errors::advice(&error) {
+            Some(fix) => PreflightFailure::fatal(unverified(url, &describe(&error)), fix),
+            None => PreflightFailure::fatal(describe(&error), advice(role, &error)),
+        }),
+        Err(_) => Err(PreflightFailure::fatal(
+            unverified(url, "the request timed out"),
             "run `xebec status` on that master",
         )),
     }
+}
+
+/// Says that the master at `url` has neither accepted nor rejected the token.
+fn unverified(url: &str, why: &str) -> String {
+    format!("the token may be wrong, because {url} could not verify it: {why}")
 }
 
 /// Returns a preflight failure for a machine that must join a cluster but was given no token. Returns `None` if the environment of its
@@ -97,11 +105,18 @@ async fn check_pre_shared(
     applicant: Option<&Applicant>,
 ) -> Result<Verdict, PreflightFailure> {
     let checked = pre_shared::check(url, role.token_role(), token, applicant).await;
-    checked.map_err(|error| match error {
-        ExchangeError::Unavailable(why) => PreflightFailure::warning(
-            format!("{url} cannot verify the token yet: {why}"),
+    checked.map_err(|error| pre_shared_failure(role, url, error))
+}
+
+fn pre_shared_failure(role: &Role, url: &str, error: ExchangeError) -> PreflightFailure {
+    match error {
+        ExchangeError::Unreachable(why) => PreflightFailure::warning(
+            unverified(url, &why),
             "start that master; this machine will wait for it",
         ),
+        ExchangeError::Unavailable(why) => {
+            PreflightFailure::warning(unverified(url, &why), UNAVAILABLE_FIX)
+        }
         error @ ExchangeError::CannotCheck => PreflightFailure::warning(
             error.to_string(),
             "upgrade that master, or let the start verify the token",
@@ -113,7 +128,7 @@ async fn check_pre_shared(
             error.to_string(),
             "give the --token that the first master was started with",
         ),
-    })
+    }
 }
 
 async fn connect(url: &str, token: &JoinToken) -> Result<Client> {

@@ -21,8 +21,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
-    /// The master is unavailable. This is the only error after which a retry may succeed.
+    /// The master does not respond, or does not offer the exchange yet. A retry may succeed.
     #[error("{0}")]
+    Unreachable(String),
+    /// The master responds, but cannot use its datastore, as when the cluster has no quorum. A retry may succeed.
+    #[error("the master runs, but cannot serve requests now: {0}")]
     Unavailable(String),
     #[error("{0:?} is not of the form https://HOST:6443")]
     Url(String),
@@ -83,7 +86,7 @@ async fn prove(
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     // Callers retry, and say why.
     config.default_retry = false;
-    let client = Client::try_from(config).map_err(classified)?;
+    let client = node::master_client(&config).map_err(classified)?;
     let mut failure = ExchangeError::NotSet;
     for scope in Scope::admitting(role) {
         match attempt(&client, role, *scope, token, question).await {
@@ -132,22 +135,24 @@ async fn post<T: DeserializeOwned>(client: &Client, request: &Request) -> Result
         .expect("the path and the header are valid");
     let response = tokio::time::timeout(REQUEST_TIMEOUT, client.request(request)).await;
     response
-        .map_err(|_| ExchangeError::Unavailable("timed out".to_owned()))?
+        .map_err(|_| ExchangeError::Unreachable("timed out".to_owned()))?
         .map_err(classified)
 }
 
 fn classified(error: kube::Error) -> ExchangeError {
+    let is_unavailable = node::is_unavailable(&error);
     let kube::Error::Api(status) = error else {
-        return ExchangeError::Unavailable(health::describe(&error));
+        return ExchangeError::Unreachable(health::describe(&error));
     };
     match status.code {
         400 if status.message.starts_with("unknown variant `check`") => ExchangeError::CannotCheck,
         409 => ExchangeError::Wrong,
         410 => ExchangeError::NotSet,
-        401 | 403 | 404 => ExchangeError::Unavailable(
+        401 | 403 | 404 => ExchangeError::Unreachable(
             "the master accepts no pre-shared token: it is still starting, or its version is older than 0.4".to_owned(),
         ),
-        _ => ExchangeError::Unavailable(status.message.clone()),
+        _ if is_unavailable => ExchangeError::Unavailable(status.message.clone()),
+        _ => ExchangeError::Unreachable(status.message.clone()),
     }
 }
 
@@ -162,7 +167,8 @@ impl TokenExchange for PreSharedToken {
         Box::pin(async move {
             match exchange(server, Role::Agent, self).await {
                 Ok(token) => Ok(token.into()),
-                Err(ExchangeError::Unavailable(message)) => Err(EnrollError::Unreachable {
+                Err(ExchangeError::Unavailable(why)) => Err(EnrollError::MasterUnavailable(why)),
+                Err(ExchangeError::Unreachable(message)) => Err(EnrollError::Unreachable {
                     server: server.to_owned(),
                     message,
                 }),
