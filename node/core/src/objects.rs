@@ -18,9 +18,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Resource};
-use node_io::WatchBackoff;
+use node_io::retrying_object_watch;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
@@ -135,25 +134,19 @@ where
         let cancel = CancellationToken::new();
         let stop = cancel.clone();
         let api: Api<K> = Api::namespaced(self.client.clone(), namespace);
-        let (name, to_wake) = (name.to_string(), holders.clone());
+        let (logged_name, to_wake) = (name.to_string(), holders.clone());
+        let mut stream = retrying_object_watch(api, name, move |failure| {
+            tracing::debug!(error = %failure.error, kind = %K::kind(&()), name = logged_name.as_str(), "failed to watch an object that a pod refers to");
+        });
         tokio::spawn(async move {
-            let stream = watcher::watch_object(api, &name).backoff(WatchBackoff::default());
-            let mut stream = std::pin::pin!(stream);
             loop {
                 let item = tokio::select! {
                     item = stream.next() => item,
                     () = stop.cancelled() => return,
                 };
-                match item {
-                    Some(Ok(object)) => {
-                        sender.send_replace(Some(object.map(Arc::new)));
-                        to_wake.lock().values().for_each(|n| n.notify_one());
-                    }
-                    Some(Err(error)) => {
-                        tracing::debug!(%error, kind = %K::kind(&()), name, "failed to watch an object that a pod refers to")
-                    }
-                    None => return,
-                }
+                let Some(object) = item else { return };
+                sender.send_replace(Some(object.map(Arc::new)));
+                to_wake.lock().values().for_each(|n| n.notify_one());
             }
         });
         Entry {

@@ -10,7 +10,7 @@ const LONGEST: Duration = Duration::from_secs(5);
 
 /// A watch backoff that doubles, with jitter, so that the nodes of a cluster do not all reconnect at once.
 #[derive(Debug)]
-pub struct WatchBackoff {
+pub(crate) struct WatchBackoff {
     backoff: Backoff,
     last_failure: Instant,
 }

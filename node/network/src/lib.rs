@@ -32,7 +32,6 @@ mod policy;
 mod preflight;
 mod proxy;
 mod report;
-mod retrying_watch;
 mod routes;
 mod runtime;
 mod service_cidrs;
@@ -40,6 +39,7 @@ mod services;
 mod subprocess;
 #[cfg(any(test, feature = "testbed"))]
 pub mod testbed;
+mod watch_failures;
 
 pub use agent::NodeAgent;
 pub use announce::{AnnounceError, POOL_STANDBY_COMMAND, VirtualIp, pool_standby};

@@ -11,11 +11,12 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::ResourceExt;
 use kube::runtime::watcher::{self, Event};
+use node_io::{is_complete, retrying_watch};
 use tokio::sync::watch;
 
 use crate::checkpoint::Checkpoint;
 use crate::config::Config;
-use crate::retrying_watch::{is_complete, retrying_watch};
+use crate::watch_failures::warn_once;
 
 pub(crate) struct ServiceCidrs {
     config: Config,
@@ -53,7 +54,7 @@ impl ServiceCidrs {
     /// Lists and watches the ServiceCIDR objects forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let api = kube::Api::<ServiceCIDR>::all(client);
-        let mut events = retrying_watch(api, watcher::Config::default(), "ServiceCIDRs");
+        let mut events = retrying_watch(api, watcher::Config::default(), warn_once("ServiceCIDRs"));
         let mut objects = BTreeMap::new();
         while let Some(event) = events.next().await {
             let is_whole = is_complete(&event);

@@ -3,18 +3,17 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use futures::TryStreamExt;
+use futures::StreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, PostParams};
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
 use node_core::api;
 use node_core::error::NameTaken;
-use node_io::WatchBackoff;
+use node_io::retrying_object_watch;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
 use super::{EnrollConfig, EnrollError};
@@ -159,17 +158,11 @@ async fn issued(
     node: &str,
 ) -> Result<String, EnrollError> {
     let gone = || EnrollError::Unavailable(format!("the request {name} was deleted"));
-    let stream = watcher::watch_object(api, name).backoff(WatchBackoff::default());
-    let mut stream = std::pin::pin!(stream);
+    let mut stream = retrying_object_watch(api, name, |failure| {
+        tracing::info!(error = %failure.error, "waiting for the certificate");
+    });
     loop {
-        let request = match stream.try_next().await {
-            Ok(Some(Some(request))) => request,
-            Ok(Some(None)) | Ok(None) => return Err(gone()),
-            Err(error) => {
-                tracing::info!(%error, "waiting for the certificate");
-                continue;
-            }
-        };
+        let request = stream.next().await.flatten().ok_or_else(gone)?;
         let status = request.status.unwrap_or_default();
         for condition in status.conditions.unwrap_or_default() {
             if condition.reason.as_deref() == Some(NAME_IN_USE) {

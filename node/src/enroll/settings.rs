@@ -6,13 +6,11 @@ use std::pin::pin;
 use cluster_settings::{ClusterSettings, Invalid};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
 use node_core::api;
 use node_core::error::AgentError;
 use node_core::tasks::Tasks;
-use node_io::WatchBackoff;
+use node_io::retrying_object_watch;
 use node_server::healthz::startup_check;
 
 use super::files::Files;
@@ -41,8 +39,8 @@ pub(crate) async fn fetch(client: &Client) -> kube::Result<ConfigMap> {
 
 /// Watches the ConfigMap of the cluster's settings. The stream has an item for each change, and after each relist.
 pub(crate) fn watch(client: &Client) -> impl futures::Stream<Item = ConfigMap> + use<> {
-    let changes = watch_object(maps(client), SETTINGS.1).backoff(WatchBackoff::default());
-    changes.filter_map(|change| std::future::ready(change.ok().flatten()))
+    let changes = retrying_object_watch(maps(client), SETTINGS.1, drop);
+    changes.filter_map(std::future::ready)
 }
 
 impl Enrolled {

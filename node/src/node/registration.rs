@@ -14,13 +14,12 @@ use health::Check;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
 use node_core::config::AgentConfig;
 use node_core::error::{AgentError, NameTaken};
 use node_core::tasks::Tasks;
 use node_core::{api, self_fence};
-use node_io::WatchBackoff;
+use node_io::retrying_object_watch;
 use node_network::LocalNode;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -184,8 +183,7 @@ impl Registrar {
     /// allowed to register as that node, or if the Node was recreated with a new UID.
     pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
         let name = &self.config.node_name;
-        let changes = watcher::watch_object(self.nodes(), name).backoff(WatchBackoff::default());
-        let changes = changes.filter(|change| std::future::ready(change.is_ok()));
+        let changes = retrying_object_watch(self.nodes(), name, drop);
         let changes =
             futures::stream::select(changes.map(drop), settings::watch(&self.client).map(drop));
         let mut changes = pin!(changes.ready_chunks(64));

@@ -48,12 +48,13 @@ use k8s_openapi::api::core::v1::{Node, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use k8s_openapi::jiff;
 use kube::Api;
-use kube::runtime::reflector::{self, Store, reflector};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::reflector::{self, Store};
+use kube::runtime::watcher;
 use node_core::events::Recorder;
 use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
 use node_core::{metrics, mounts, removal, spec};
+use node_io::retrying_watch;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -332,14 +333,14 @@ fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
 
 /// Starts watching the CSIDriver objects until `stop` is cancelled, and returns their cache.
 fn watch_csi_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
-    let (store, writer) = reflector::store();
-    let changes = watcher(Api::<CSIDriver>::all(client), watcher::Config::default());
-    let changes = reflector(writer, changes.backoff(node_io::WatchBackoff::default()));
+    let (store, mut writer) = reflector::store::<CSIDriver>();
+    let drivers = Api::<CSIDriver>::all(client);
+    let changes = retrying_watch(drivers, watcher::Config::default(), |failure| {
+        tracing::debug!(error = %failure.error, "failed to watch CSIDrivers");
+    });
     tokio::spawn(async move {
-        let changes = changes.for_each(|change| {
-            if let Err(error) = change {
-                tracing::debug!(%error, "failed to watch CSIDrivers");
-            }
+        let changes = changes.for_each(move |change| {
+            writer.apply_watcher_event(&change);
             std::future::ready(())
         });
         tokio::select! {

@@ -292,6 +292,8 @@ impl Sources {
         futures::future::join3(watches, metrics, publish).await;
     }
 
+    /// Watches one kind forever. Each failure starts a new list instead of resuming the watch, because only a complete list removes the
+    /// failure's notice from the rows.
     async fn keep_watching(&self, kind: &Kind) {
         use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
         self.insert(

@@ -5,10 +5,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource};
-use node_io::WatchBackoff;
+use node_io::retrying_watch;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,19 +33,13 @@ where
     ) -> Self {
         let (sender, objects) = watch::channel(None);
         let task = tokio::spawn(async move {
-            let events = watcher::watcher(api, config).backoff(WatchBackoff::default());
-            let mut events = std::pin::pin!(events);
+            let mut events = retrying_watch(api, config, |failure| {
+                tracing::debug!(error = %failure.error, kind = %K::kind(&()), "failed to watch objects that pods need");
+            });
             let mut listed = ByName::new();
             while let Some(event) = events.next().await {
-                match event {
-                    Ok(event) => {
-                        if sender.send_if_modified(|known| apply(event, &mut listed, known)) {
-                            changed();
-                        }
-                    }
-                    Err(error) => {
-                        tracing::debug!(%error, kind = %K::kind(&()), "failed to watch objects that pods need")
-                    }
+                if sender.send_if_modified(|known| apply(event, &mut listed, known)) {
+                    changed();
                 }
             }
         });

@@ -10,12 +10,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
+use node_io::retrying_watch;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::custom::{Custom, Files};
 use crate::checkpoint::Checkpoint;
-use crate::retrying_watch::retrying_watch;
+use crate::watch_failures::warn_once;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "coredns-custom";
@@ -58,7 +59,7 @@ pub(super) async fn follow(
 
 async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>)) {
     let config = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
-    let mut events = retrying_watch(api, config, &format!("the ConfigMap {NAME}"));
+    let mut events = retrying_watch(api, config, warn_once(&format!("the ConfigMap {NAME}")));
     let mut listed = None;
     while let Some(event) = events.next().await {
         match event {

@@ -10,12 +10,13 @@ use futures::StreamExt;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher::{self, Event};
+use node_io::{is_complete, retrying_watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::publish::{Annotations, Published};
 use crate::config::dns_source;
-use crate::retrying_watch::{is_complete, retrying_watch};
+use crate::watch_failures::warn_once;
 
 /// A node's pod CIDRs and addresses. If the node has IPv4, the fields `pod_cidr` and `address` hold the IPv4 values, which is how all
 /// releases have written them to their checkpoints.
@@ -137,7 +138,7 @@ pub(crate) async fn watch_nodes(
     stored: &watch::Sender<Option<Published>>,
 ) {
     let api = kube::Api::<Node>::all(client);
-    let mut events = retrying_watch(api, watcher::Config::default(), "Nodes");
+    let mut events = retrying_watch(api, watcher::Config::default(), warn_once("Nodes"));
     let mut nodes = Nodes::new();
     while let Some(event) = events.next().await {
         let is_whole = is_complete(&event);

@@ -6,18 +6,18 @@ mod offline;
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStream, TryStreamExt};
+use futures::{Stream, StreamExt};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ApiResource;
 use kube::runtime::watcher::{self, Event};
-use kube::runtime::{WatchStreamExt, watcher as watch_objects};
-use node_io::WatchBackoff;
+use node_io::retrying_watch;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::model::{Key, Service, ServiceInfo, SliceInfo};
 use super::state::ServiceState;
+use crate::watch_failures::warn_once;
 
 /// The number of changed Services above which all Services count as changed.
 const MAX_CHANGED: usize = 10_000;
@@ -80,17 +80,15 @@ impl ServiceCache {
     /// Lists and watches Services and EndpointSlices forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Service>(&());
-        let services = watch_objects(
-            kube::Api::<Service>::all_with(client.clone(), &kind),
-            watcher::Config::default(),
+        let report = || warn_once("Services or EndpointSlices");
+        let services = kube::Api::<Service>::all_with(client.clone(), &kind);
+        let services = retrying_watch(services, watcher::Config::default(), report());
+        let slices = kube::Api::<EndpointSlice>::all(client);
+        let slices = retrying_watch(slices, watcher::Config::default(), report());
+        tokio::join!(
+            watch_resource(self, services, Services),
+            watch_resource(self, slices, Slices)
         );
-        let services = watch_resource(self, services.backoff(WatchBackoff::default()), Services);
-        let slices = watch_objects(
-            kube::Api::<EndpointSlice>::all(client),
-            watcher::Config::default(),
-        );
-        let slices = watch_resource(self, slices.backoff(WatchBackoff::default()), Slices);
-        tokio::join!(services, slices);
     }
 
     pub fn empty() -> ServiceCache {
@@ -264,29 +262,28 @@ impl Watched for Slices {
 
 async fn watch_resource<F: Watched>(
     cache: &ServiceCache,
-    events: impl TryStream<Ok = Event<F::Object>, Error = watcher::Error> + Send,
+    events: impl Stream<Item = Event<F::Object>> + Send,
     _: F,
 ) {
-    let mut events = std::pin::pin!(events.into_stream());
+    let mut events = std::pin::pin!(events);
     let mut listing: Vec<F::Info> = Vec::new();
-    let mut is_failing = false;
     while let Some(event) = events.next().await {
         let (changed, listed) = match event {
-            Ok(Event::Init) => {
+            Event::Init => {
                 listing = Vec::new();
                 continue;
             }
-            Ok(Event::InitApply(object)) => {
+            Event::InitApply(object) => {
                 listing.extend(F::info(&object));
                 continue;
             }
-            Ok(Event::InitDone) => {
+            Event::InitDone => {
                 let listing = std::mem::take(&mut listing);
                 let changed = cache.with_masters_state(|state| replace::<F>(state, listing));
                 cache.changed.lock().take();
                 (changed, true)
             }
-            Ok(Event::Apply(object)) => {
+            Event::Apply(object) => {
                 let apply = |state: &mut _, _: &_| apply::<F>(state, &object);
                 let changed = cache.update::<F>(&object, apply);
                 let mut triggers = cache.triggers.lock();
@@ -295,17 +292,8 @@ async fn watch_resource<F: Watched>(
                 }
                 (changed, false)
             }
-            Ok(Event::Delete(object)) => (cache.update::<F>(&object, F::delete), false),
-            Err(error) => {
-                if std::mem::replace(&mut is_failing, true) {
-                    tracing::debug!(%error, "still cannot watch Services or EndpointSlices");
-                } else {
-                    tracing::warn!(%error, "failed to watch Services or EndpointSlices; retrying");
-                }
-                continue;
-            }
+            Event::Delete(object) => (cache.update::<F>(&object, F::delete), false),
         };
-        is_failing = false;
         if changed || listed {
             cache.progress.send_modify(|progress| {
                 progress.generation += 1;
@@ -362,7 +350,7 @@ mod tests {
             (Event::Delete(slice("api")), Some("api")),
             (Event::InitDone, None),
         ] {
-            watch_resource(&cache, futures::stream::iter([Ok(event)]), Slices).await;
+            watch_resource(&cache, futures::stream::iter([event]), Slices).await;
             let names = |keys: BTreeSet<Key>| {
                 keys.into_iter()
                     .map(|key| key.1)

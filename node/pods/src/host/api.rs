@@ -5,9 +5,9 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::watcher;
 use node_core::{api, spec};
-use node_io::WatchBackoff;
+use node_io::retrying_watch;
 use serde_json::{Value, json};
 
 use crate::interfaces::Api;
@@ -22,13 +22,11 @@ impl Api for ApiClient {
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>> {
         let config =
             watcher::Config::default().fields(&format!("spec.nodeName={}", self.node_name));
-        let events = watcher(kube::Api::<Pod>::all(self.client.clone()), config);
-        let events = events.modify(compact).backoff(WatchBackoff::default());
-        let events = events.filter_map(|event| {
-            let event = event.inspect_err(|error| tracing::info!(%error, "failed to watch pods"));
-            std::future::ready(event.ok())
+        let pods = kube::Api::<Pod>::all(self.client.clone());
+        let events = retrying_watch(pods, config, |failure| {
+            tracing::info!(error = %failure.error, "failed to watch pods");
         });
-        events.boxed()
+        events.map(|event| event.modify(compact)).boxed()
     }
 
     async fn get_node(&self) -> kube::Result<Node> {
