@@ -120,7 +120,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster in a folder of its own; what lay there is removed.
+    /// Bootstraps a cluster in a folder of its own; what lay there is removed.
     pub async fn start(setting: &Setting) -> Result<Self> {
         ensure!(
             !setting.witness || (setting.level, setting.members) == (Level::Cluster, 3),
@@ -164,10 +164,10 @@ impl Cluster {
         };
         cluster.set_round_trips(&[])?;
         match setting.level {
-            Level::Store => cluster.found_stores().await?,
-            _ => cluster.found_masters().await?,
+            Level::Store => cluster.bootstrap_stores().await?,
+            _ => cluster.bootstrap_masters().await?,
         }
-        cluster.found_agents().await?;
+        cluster.bootstrap_agents().await?;
         Ok(cluster)
     }
 

@@ -23,7 +23,7 @@ impl Cluster {
         self.members.len() + number
     }
 
-    pub(super) async fn found_agents(&mut self) -> Result<()> {
+    pub(super) async fn bootstrap_agents(&mut self) -> Result<()> {
         if self.setting.agents == 0 {
             return Ok(());
         }

@@ -16,7 +16,7 @@ const READY_LIMIT: Duration = Duration::from_secs(5);
 const MASTERS: &str = "/xebec/masters";
 
 impl Cluster {
-    pub(super) async fn found_masters(&mut self) -> Result<()> {
+    pub(super) async fn bootstrap_masters(&mut self) -> Result<()> {
         // Older versions do not know these flags.
         let mut help = tokio::process::Command::new(&self.setting.program);
         let help = output_async(help.args(["server", "--help"])).await?;

@@ -21,7 +21,7 @@ impl Cluster {
         format!("http://{}:{port}", self.address(number))
     }
 
-    pub(super) async fn found_stores(&mut self) -> Result<()> {
+    pub(super) async fn bootstrap_stores(&mut self) -> Result<()> {
         for number in 0..self.members.len() {
             self.set_arguments(number, "new");
             self.start_member(number)?;

@@ -307,7 +307,7 @@ fn init_new_cluster(
     let record = Record::new(cluster_id, &own, formers);
     let revision = next_revision(member.revision().max(seen), Timestamp::now());
     puts.push((Bytes::from_static(record::KEY), record.to_json().into()));
-    member.found(NewCluster {
+    member.bootstrap(NewCluster {
         cluster_id,
         name: own.name,
         peer_urls: own.peer_urls,

@@ -35,7 +35,7 @@ const MISSING: &str = "its segments are missing";
 impl LogStorage {
     /// Creates the Raft log of a member whose state already contains all entries up to `applied`. The new log has no entries: it only
     /// records that it was purged up to `applied`, and a vote in that entry's term.
-    pub fn found(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
+    pub fn bootstrap(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
         let records = vec![
             Record::Purged(applied),
             // No leader of an earlier term may be followed.

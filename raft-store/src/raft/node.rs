@@ -64,7 +64,7 @@ pub struct Parts {
     pub options: Options,
     pub me: LocalMember,
     /// The initial members of a new cluster, if this member is one of them.
-    pub founders: Option<BTreeMap<u64, MemberInfo>>,
+    pub initial_members: Option<BTreeMap<u64, MemberInfo>>,
     pub network: Arc<dyn PeerNetwork>,
     /// The directory in which snapshots from other members are received.
     pub snapshots: PathBuf,
@@ -227,7 +227,8 @@ async fn start(
     let listeners = listen(&config.listen_peer_urls, &*parts.network).await?;
     let raft = start_raft(network.clone(), storage).await?;
     if !parts.integrity.repairs.is_pending() {
-        take_lead(&raft, &peers, parts.founders.clone(), &parts.sole_voter).await?;
+        let initial_members = parts.initial_members.clone();
+        take_lead(&raft, &peers, initial_members, &parts.sole_voter).await?;
     }
     parts.followed.set_members(&raft, &peers).await?;
     let service = Arc::new(service(&parts, &raft, &network));
@@ -409,17 +410,17 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     raft.map_err(|error| failed(error.to_string()))
 }
 
-/// Initializes a new cluster if this member is one of its `founders`. If this member is the only voter of an existing cluster, it becomes
-/// the leader at once, without waiting for an election timeout.
+/// Initializes a new cluster if this member is one of `initial_members`. If this member is the only voter of an existing cluster, it
+/// becomes the leader at once, without waiting for an election timeout.
 async fn take_lead(
     raft: &Raft,
     peers: &Peers,
-    founders: Option<BTreeMap<u64, MemberInfo>>,
+    initial_members: Option<BTreeMap<u64, MemberInfo>>,
     sole_voter: &AtomicBool,
 ) -> Result<(), OpenError> {
     let member = peers.me.member;
-    if let Some(founders) = &founders {
-        peers.set_members(&founders.clone().into(), []);
+    if let Some(initial_members) = &initial_members {
+        peers.set_members(&initial_members.clone().into(), []);
     }
     let failed = |error: String| OpenError::Raft(error);
     let initialized = raft
@@ -427,14 +428,14 @@ async fn take_lead(
         .await
         .map_err(|error| failed(error.to_string()))?;
     if !initialized {
-        let Some(members) = founders else {
+        let Some(members) = initial_members else {
             tracing::info!("waiting for the cluster's leader to bring this member up to date");
             return Ok(());
         };
         sole_voter.store(members.len() == 1, Ordering::SeqCst);
-        let founded = raft.initialize(members).await;
+        let initialized = raft.initialize(members).await;
         // The other initial members may have bootstrapped, and contacted this member, at the same moment.
-        return match founded {
+        return match initialized {
             Err(error) if !raft.is_initialized().await.unwrap_or(false) => {
                 Err(failed(error.to_string()))
             }

@@ -40,7 +40,7 @@ impl Predecessor {
     }
 }
 
-/// The parameters of the cluster that [`StoppedMember::found`] creates.
+/// The parameters of the cluster that [`StoppedMember::bootstrap`] creates.
 #[derive(Clone, Debug)]
 pub struct NewCluster {
     /// The new cluster's id, which must not be 0 or the id of any other cluster.
@@ -178,7 +178,7 @@ impl StoppedMember {
     }
 
     /// Returns the cluster that this data was restored from. It is known after [`crate::restore`] and [`force_new_cluster`], until
-    /// [`Self::found`] turns the data into a new cluster.
+    /// [`Self::bootstrap`] turns the data into a new cluster.
     pub fn predecessor(&self) -> Result<Option<Predecessor>, RestoreError> {
         let row = self.engine.get(Family::Meta, PREDECESSOR)?;
         Ok(row.and_then(|row| serde_json::from_slice(&row).ok()))
@@ -201,7 +201,7 @@ impl StoppedMember {
     }
 
     /// Turns the data into a new single-member cluster. A crash leaves either the old member or the complete new cluster.
-    pub fn found(self, new: NewCluster) -> Result<(), RestoreError> {
+    pub fn bootstrap(self, new: NewCluster) -> Result<(), RestoreError> {
         let mut writes = WriteSet::default();
         // An alarm would refuse the puts.
         alarm::clear(&self.engine, &mut writes)?;
@@ -231,6 +231,12 @@ impl StoppedMember {
         self.become_only_member(identity, info, writes)
     }
 
+    /// An alias for [`Self::bootstrap`], under the name that it had in version 0.4.
+    #[deprecated(note = "renamed to `bootstrap`")]
+    pub fn found(self, new: NewCluster) -> Result<(), RestoreError> {
+        self.bootstrap(new)
+    }
+
     fn become_only_member(
         self,
         identity: Identity,
@@ -249,7 +255,7 @@ impl StoppedMember {
         adopt_members(&engine, &mut writes, self.last, members)?;
         drop(engine);
         let vote = log_id(self.term, self.last.index);
-        LogStorage::found(&data_dir.next_log().map_err(failed)?, member, vote)?;
+        LogStorage::bootstrap(&data_dir.next_log().map_err(failed)?, member, vote)?;
         data_dir.adopt_identity(identity).map_err(failed)
     }
 }

@@ -41,7 +41,7 @@ pub async fn identity(
             ))
         }
         Bootstrap::Static { members, token } => {
-            let (cluster, ids) = founded(members, token);
+            let (cluster, ids) = initial_ids(members, token);
             let me = own(config, members)?;
             let id = ids[&me];
             for introduction in ask_all(network, &others(config, members)).await {
@@ -56,7 +56,11 @@ pub async fn identity(
 }
 
 /// Returns the initial members for the cluster's first configuration, if the member `id` is one of them.
-pub fn founders(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u64, MemberInfo>> {
+pub fn initial_members(
+    config: &Config,
+    id: u64,
+    incarnation: u64,
+) -> Option<BTreeMap<u64, MemberInfo>> {
     match &config.bootstrap {
         Bootstrap::Alone => {
             let info = MemberInfo {
@@ -69,10 +73,10 @@ pub fn founders(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u
             Some(BTreeMap::from([(id, info)]))
         }
         Bootstrap::Static { members, token } => {
-            let (_, ids) = founded(members, token);
+            let (_, ids) = initial_ids(members, token);
             let urls = |name: &str| sorted_urls(members, name);
-            // All founders must begin with the same: what only each knows of itself is published later.
-            let founder = |(name, id): (&String, &u64)| {
+            // All initial members must begin with the same: what only each knows of itself is published later.
+            let member = |(name, id): (&String, &u64)| {
                 let info = MemberInfo {
                     name: name.clone(),
                     peer_urls: urls(name),
@@ -80,8 +84,8 @@ pub fn founders(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u
                 };
                 (*id, info)
             };
-            let founders: BTreeMap<_, _> = ids.iter().map(founder).collect();
-            founders.contains_key(&id).then_some(founders)
+            let initial_members: BTreeMap<_, _> = ids.iter().map(member).collect();
+            initial_members.contains_key(&id).then_some(initial_members)
         }
         Bootstrap::Existing { .. } => None,
     }
@@ -100,7 +104,7 @@ fn sorted_urls(members: &InitialCluster, name: &str) -> Vec<String> {
 }
 
 /// Computes the id of a new cluster, and the id of each initial member keyed by its name.
-fn founded(members: &InitialCluster, token: &str) -> (u64, BTreeMap<String, u64>) {
+fn initial_ids(members: &InitialCluster, token: &str) -> (u64, BTreeMap<String, u64>) {
     let mut ids = BTreeMap::new();
     for (name, _) in members {
         let urls = sorted_urls(members, name);
@@ -237,14 +241,14 @@ mod tests {
             ("b", "http://10.0.0.2:2380"),
             ("c", "http://10.0.0.3:2380"),
         );
-        let (cluster, ids) = founded(&members(&[a, b, c]), "token");
+        let (cluster, ids) = initial_ids(&members(&[a, b, c]), "token");
         assert_eq!(
-            founded(&members(&[c, a, b]), "token"),
+            initial_ids(&members(&[c, a, b]), "token"),
             (cluster, ids.clone())
         );
         assert_eq!(ids.len(), 3);
-        assert_ne!(founded(&members(&[a, b, c]), "other").0, cluster);
-        assert_ne!(founded(&members(&[a, b]), "token").0, cluster);
+        assert_ne!(initial_ids(&members(&[a, b, c]), "other").0, cluster);
+        assert_ne!(initial_ids(&members(&[a, b]), "token").0, cluster);
     }
 
     #[test]

@@ -130,10 +130,10 @@ async fn parts(
     let (reads, waiters) = ReadIndex::new(sole_voter.clone(), leads.clone());
     let parts = Parts {
         me,
-        founders: if data_dir.identity.joined {
+        initial_members: if data_dir.identity.joined {
             None
         } else {
-            bootstrap::founders(config, me.member, me.incarnation)
+            bootstrap::initial_members(config, me.member, me.incarnation)
         },
         network: startup.network.clone(),
         options: startup.options.clone(),

@@ -13,7 +13,7 @@ use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_serves_writes_reads_and_watches() {
-    let cluster = Cluster::found(3).await;
+    let cluster = Cluster::bootstrap(3).await;
     let mut watcher = cluster
         .member(2)
         .watch(WatchRequest {
@@ -48,7 +48,7 @@ async fn every_member_serves_writes_reads_and_watches() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_can_be_granted_and_renewed_through_any_member() {
-    let cluster = Cluster::found(3).await;
+    let cluster = Cluster::bootstrap(3).await;
     let leader = cluster.leader(None).await;
     for at in 0..3 {
         let request = LeaseGrantRequest { id: 0, ttl: 60 };
@@ -75,7 +75,7 @@ async fn leases_can_be_granted_and_renewed_through_any_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_is_replaced_and_catches_up_after_its_restart() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     for round in 0..3 {
         let leader = cluster.leader(None).await;
         let writers: Vec<_> = cluster
@@ -115,7 +115,7 @@ async fn killed_leader_is_replaced_and_catches_up_after_its_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_sent_to_a_partitioned_leader_is_neither_lost_after_success_nor_applied_twice() {
-    let cluster = Cluster::found(3).await;
+    let cluster = Cluster::bootstrap(3).await;
     let old = cluster.leader(None).await;
     cluster.switch.cut(&cluster.url(old));
     let store = cluster.member(old).clone();
@@ -139,7 +139,7 @@ async fn write_sent_to_a_partitioned_leader_is_neither_lost_after_success_nor_ap
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
-    let cluster = Cluster::found(3).await;
+    let cluster = Cluster::bootstrap(3).await;
     let leader = cluster.leader(None).await;
     let url = cluster.url(leader);
     cluster.switch.cut(&url);
@@ -160,7 +160,7 @@ async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_added_to_five_members_is_promoted_only_on_request() {
-    let mut cluster = Cluster::found(5).await;
+    let mut cluster = Cluster::bootstrap(5).await;
     let url = free_url();
     let added = cluster.member(1).member_add(vec![url.clone()], true);
     let (added, members) = within(added).await.unwrap();
@@ -198,7 +198,7 @@ async fn learner_added_to_five_members_is_promoted_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_no_leader_can_reach_learns_of_its_removal() {
-    let (mut cluster, url) = (Cluster::found(1).await, free_url());
+    let (mut cluster, url) = (Cluster::bootstrap(1).await, free_url());
     let added = cluster.member(0).member_add(vec![url.clone()], false).await;
     let members = vec![("m0".to_owned(), cluster.url(0))];
     let at = cluster.add_config("m1", &url, Bootstrap::Existing { members });
@@ -213,7 +213,7 @@ async fn a_member_that_no_leader_can_reach_learns_of_its_removal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request_and_when_the_leader_shuts_down() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let old = cluster.leader(None).await;
     let target = (old + 1) % 3;
     let id = cluster.member(target).status().member_id;
@@ -241,7 +241,7 @@ async fn leadership_is_transferred_on_request_and_when_the_leader_shuts_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_be_added_and_removed() {
-    let mut cluster = Cluster::found(1).await;
+    let mut cluster = Cluster::bootstrap(1).await;
     put(cluster.member(0), "old", "x").await;
     for name in ["m1", "m2"] {
         let url = free_url();
@@ -296,7 +296,7 @@ async fn await_voter(cluster: &Cluster, at: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_wiped_data_cannot_rejoin_under_its_old_id() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     put(cluster.member(0), "k", "x").await;
     cluster.abort(2).await;
     // Moved away and not removed: what was aborted may still be closing its files.
@@ -327,7 +327,7 @@ async fn member_with_wiped_data_cannot_rejoin_under_its_old_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_was_offline_for_long_receives_a_snapshot() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
     cluster.configs.iter_mut().for_each(shorten);
     for at in 0..3 {

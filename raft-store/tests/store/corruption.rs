@@ -33,7 +33,7 @@ fn damage(path: &Path, from: &[u8], to: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_diverged_data_is_named_in_a_corruption_alarm_and_requests_are_rejected() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     put(cluster.member(0), "a", "rightful").await;
     put(cluster.member(0), "b", "other").await;
     cluster.check_equal().await;

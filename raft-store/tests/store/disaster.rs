@@ -19,7 +19,7 @@ async fn save(store: &Store, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_restored_from_one_snapshot_form_a_cluster() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     for n in 0..20 {
         put(
             cluster.member(n % 3),
@@ -75,7 +75,7 @@ async fn three_members_restored_from_one_snapshot_form_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivor_continues_alone_and_the_old_members_cannot_rejoin() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let mut last = 0;
     for n in 0..20 {
         last = put(cluster.member(n % 3), "k", &n.to_string()).await;

@@ -54,7 +54,7 @@ async fn stop(store: Store, dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_converted_to_the_0_4_format_one_at_a_time_and_keep_their_history() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     for at in 0..3 {
         let dir = cluster.configs[at].data_dir.clone();
         until_raised(&dir).await;

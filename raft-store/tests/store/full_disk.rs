@@ -95,7 +95,7 @@ async fn a_member_whose_reserved_disk_space_is_used_up_waits_for_space_and_loses
 async fn member_with_a_full_disk_gives_up_leadership_and_later_catches_up() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
     let (full, other) = (0, 1);
-    let mut cluster = Cluster::found_with(3, |config| {
+    let mut cluster = Cluster::bootstrap_with(3, |config| {
         config.log_segment_bytes = 1 << 20;
         if config.name == "m0" {
             config.data_dir = disk.path().join("data");
@@ -128,7 +128,7 @@ async fn member_with_a_full_disk_gives_up_leadership_and_later_catches_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_rejected_while_the_quorum_depends_on_a_member_that_is_low_on_disk() {
     let (low, healthy, third) = (0, 1, 2);
-    let mut cluster = Cluster::found_with(3, |config| {
+    let mut cluster = Cluster::bootstrap_with(3, |config| {
         if config.name == "m0" {
             config.disk_reserve_bytes = NEVER_ENOUGH_BYTES;
         }

@@ -177,13 +177,13 @@ pub fn free_url() -> String {
 }
 
 impl Cluster {
-    /// Founds a cluster of `size` members and waits until all know each other.
-    pub async fn found(size: usize) -> Self {
-        Self::found_with(size, |_| {}).await
+    /// Bootstraps a cluster of `size` members and waits until all know each other.
+    pub async fn bootstrap(size: usize) -> Self {
+        Self::bootstrap_with(size, |_| {}).await
     }
 
-    /// Creates a cluster like [`Self::found`], with each member's configuration changed by `tune`.
-    pub async fn found_with(size: usize, tune: impl Fn(&mut Config)) -> Self {
+    /// Creates a cluster like [`Self::bootstrap`], with each member's configuration changed by `tune`.
+    pub async fn bootstrap_with(size: usize, tune: impl Fn(&mut Config)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Only the first test of a process sets it.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).try_init();

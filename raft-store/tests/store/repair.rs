@@ -120,7 +120,7 @@ async fn forcing_a_new_cluster_rejects_data_that_the_leader_found_wrong_unless_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founding_member_starts_with_the_files_left_by_an_older_versions_failed_first_start() {
+async fn initial_member_starts_with_the_files_left_by_an_older_versions_failed_first_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.listen_peer_urls = vec!["no address".to_owned()];
@@ -192,7 +192,7 @@ async fn log_directory_that_is_removed_while_the_store_runs_is_recreated_with_al
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repaired_member_votes_again_and_its_data_from_before_the_repair_is_kept_aside() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     put(cluster.member(0), "a", "kept").await;
     cluster.shutdown(0).await;
     delete_segments(&cluster.configs[0].data_dir);
@@ -216,7 +216,7 @@ async fn repaired_member_votes_again_and_its_data_from_before_the_repair_is_kept
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn either_of_two_voters_can_restart_at_a_new_address() {
-    let mut cluster = Cluster::found_with(2, |config| config.peer_urls_may_change = true).await;
+    let mut cluster = Cluster::bootstrap_with(2, |config| config.peer_urls_may_change = true).await;
     put(cluster.member(0), "a", "before").await;
     for at in [0, 1] {
         cluster.shutdown(at).await;
@@ -231,7 +231,7 @@ async fn either_of_two_voters_can_restart_at_a_new_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let value = "a value in a block";
     put(cluster.member(0), "a", value).await;
     cluster.shutdown(0).await;
@@ -258,7 +258,7 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_and_identity_files_deleted_while_the_member_runs_are_repaired() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     put(cluster.member(0), "a", "kept").await;
     let data = cluster.configs[0].data_dir.clone();
     fs::remove_file(data.join("store.json")).unwrap();
@@ -285,7 +285,7 @@ async fn state_directory_that_the_identity_file_does_not_name_is_moved_to_lost_a
 /// up to a second away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_has_just_joined_is_reported_as_responding() {
-    let mut cluster = Cluster::found(1).await;
+    let mut cluster = Cluster::bootstrap(1).await;
     let url = free_url();
     let (added, _) = cluster
         .member(0)

@@ -185,7 +185,7 @@ async fn store_counts_as_freshly_restored_only_until_it_is_started_or_made_a_new
         revision: 1 << 51,
         puts: vec![("record".into(), "value".into())],
     };
-    member.found(cluster).unwrap();
+    member.bootstrap(cluster).unwrap();
     assert!(restored(&new).is_none());
     let member = raft_store::StoppedMember::open(&new).unwrap();
     assert_eq!(member.get(b"record").unwrap().unwrap(), "value");

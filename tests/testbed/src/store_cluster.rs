@@ -37,12 +37,12 @@ pub struct StoreCluster {
 
 impl StoreCluster {
     /// Creates a cluster of three members with etcd's usual flags and the additional `flags`.
-    pub fn found(flags: &[&str]) -> Result<Self> {
-        Self::found_of(Program::Xebec, flags)
+    pub fn bootstrap(flags: &[&str]) -> Result<Self> {
+        Self::bootstrap_with(Program::Xebec, flags)
     }
 
     /// Creates a cluster of three members of the given `program`, with the additional `flags`.
-    pub fn found_of(program: Program, flags: &[&str]) -> Result<Self> {
+    pub fn bootstrap_with(program: Program, flags: &[&str]) -> Result<Self> {
         let mut cluster = Self {
             program,
             directory: tempfile::tempdir()?,

@@ -31,7 +31,7 @@ async fn check_shown(cluster: &Cluster, asked: usize, response: &[Member], expec
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_membership_change_shows_in_member_lists() {
     for size in [1, 3] {
-        let cluster = Cluster::found(size).await;
+        let cluster = Cluster::bootstrap(size).await;
         let (first, second) = ([free_url()], [free_url()]);
         for asked in (0..size).cycle().take(ROUNDS) {
             let store = cluster.member(asked);
@@ -69,7 +69,7 @@ async fn with_lost_response<T>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_change_succeeds_even_if_the_response_to_its_first_attempt_is_lost() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let leader = cluster.leader(None).await;
     let asked = (leader + 1) % 3;
     let store = cluster.member(asked).clone();

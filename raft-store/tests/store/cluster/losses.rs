@@ -10,7 +10,7 @@ use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_of_seven_survives_the_loss_of_three_members() {
-    let mut cluster = Cluster::found(7).await;
+    let mut cluster = Cluster::bootstrap(7).await;
     for at in 0..7 {
         put(cluster.member(at), "before", &at.to_string()).await;
     }
@@ -37,7 +37,7 @@ async fn cluster_of_seven_survives_the_loss_of_three_members() {
 /// Checks that after a member's disk is lost, a new member takes its place and counts towards the majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_member_is_replaced_by_a_new_one() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     put(cluster.member(0), "old", "x").await;
     let lost = cluster.leader(None).await;
     let id = cluster.member(lost).status().member_id;
@@ -80,7 +80,7 @@ const VALUE_BYTES: usize = 64 * 1024;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
-    let cluster = Cluster::found_with(3, shorten).await;
+    let cluster = Cluster::bootstrap_with(3, shorten).await;
     let leader = cluster.leader(None).await;
     let away = (leader + 1) % 3;
     let url = cluster.url(away);

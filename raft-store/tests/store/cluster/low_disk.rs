@@ -9,7 +9,7 @@ const RESERVE_BYTES: u64 = u64::MAX / 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_disk_space_transfers_leadership_to_a_live_member() {
-    let mut cluster = Cluster::found(3).await;
+    let mut cluster = Cluster::bootstrap(3).await;
     let id = |cluster: &Cluster, at: usize| cluster.member(at).status().member_id;
     let mut members = [0, 1, 2];
     members.sort_by_key(|at| id(&cluster, *at));

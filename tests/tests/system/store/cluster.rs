@@ -11,7 +11,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_changes() -> Result<()>
 {
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     for at in 0..3 {
         cluster.etcdctl(&[at], &format!("put k{at} v{at}"))?;
         for reader in 0..3 {

@@ -10,7 +10,7 @@ const NOBODY: &str = "65534";
 #[test]
 fn converting_the_data_directory_as_root_does_not_change_the_owner_of_its_files() -> Result<()> {
     ensure_root_in_sandbox()?;
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     cluster.kill(0)?;
     let data = cluster.data(0);
     convert_data(&data, "0.5")?;

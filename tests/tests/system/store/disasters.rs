@@ -12,7 +12,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn corrupt_member_is_replaced_and_a_survivor_recovers_from_a_lost_quorum() -> Result<()> {
-    let mut cluster = StoreCluster::found(&["--initial-corrupt-check", "--corrupt-check-time=1s"])?;
+    let mut cluster =
+        StoreCluster::bootstrap(&["--initial-corrupt-check", "--corrupt-check-time=1s"])?;
     cluster.etcdctl(&[0], "put kept before")?;
     replace_the_corrupt(&mut cluster)?;
     leave_the_lost(&mut cluster)

@@ -14,7 +14,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 /// to the next waiters in order.
 #[test]
 fn locks_and_elections_survive_the_loss_of_the_raft_leader() -> Result<()> {
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     let leader = cluster.leader(&ALL)?;
     let followers: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     let (mut held, mut waiting) = (Vec::new(), Vec::new());
@@ -54,7 +54,7 @@ fn locks_and_elections_survive_the_loss_of_the_raft_leader() -> Result<()> {
 /// A backup is restored as a cluster of three, with the same data and new ids.
 #[test]
 fn backup_is_restored_as_a_cluster_of_three_members() -> Result<()> {
-    let cluster = StoreCluster::found(&[])?;
+    let cluster = StoreCluster::bootstrap(&[])?;
     cluster.etcdctl(&[1], "put kept yes")?;
     cluster.etcdctl(&[2], "put gone no")?;
     cluster.etcdctl(&[0], "del gone")?;
@@ -107,7 +107,7 @@ fn drop_processes(
 /// a whole.
 #[test]
 fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
-    let cluster = StoreCluster::found(&["--corrupt-check-time=1s"])?;
+    let cluster = StoreCluster::bootstrap(&["--corrupt-check-time=1s"])?;
     for ctl in cluster.ctls(&ALL)? {
         ctl.ok("put a 1")?;
         let status = ctl.ok("endpoint status")?;
@@ -140,7 +140,7 @@ fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
 /// alone.
 #[test]
 fn requests_fail_without_a_quorum() -> Result<()> {
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     let leader = cluster.leader(&ALL)?;
     for at in ALL.into_iter().filter(|at| *at != leader) {
         cluster.kill(at)?;

@@ -14,7 +14,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn learner_serves_only_what_an_etcd_learner_serves_until_it_is_promoted() -> Result<()> {
     const REJECTION: &str = "rpc not supported for learner";
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     cluster.etcdctl(&[0], "put a 1")?;
     let at = cluster.add("m3", vec!["--initial-cluster-state=existing".to_owned()])?;
     let peer = cluster.members[at].peer.clone();
@@ -58,7 +58,7 @@ fn learner_serves_only_what_an_etcd_learner_serves_until_it_is_promoted() -> Res
 
 #[test]
 fn no_member_is_added_while_one_of_three_is_down() -> Result<()> {
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     let at = cluster.add("m3", Vec::new())?;
     let add = format!("member add m3 --peer-urls={}", cluster.members[at].peer);
     cluster.kill(2)?;
@@ -102,7 +102,7 @@ fn start(cluster: &mut StoreCluster, at: usize, added: &str) -> Result<()> {
 /// both, whose processes then exit.
 #[test]
 fn each_etcdctl_version_adds_promotes_updates_and_removes_members() -> Result<()> {
-    let mut cluster = StoreCluster::found(&[])?;
+    let mut cluster = StoreCluster::bootstrap(&[])?;
     for (number, version) in ["3.4", "3.5"].into_iter().enumerate() {
         let ctl = cluster.ctls(&[0])?.swap_remove(number);
         come_and_go(&mut cluster, &ctl, number).with_context(|| format!("etcdctl {version}"))?;

@@ -77,7 +77,7 @@ fn value(page: &str, name: &str) -> f64 {
 
 #[test]
 fn documented_metrics_match_the_served_metrics() -> Result<()> {
-    let cluster = StoreCluster::found(&[])?;
+    let cluster = StoreCluster::bootstrap(&[])?;
     cluster.etcdctl(&[0], "put a 1")?;
     let documented = documented()?;
     ensure!(documented.len() > 50, "{} rows", documented.len());
@@ -107,7 +107,7 @@ fn documented_metrics_match_the_served_metrics() -> Result<()> {
 
 #[test]
 fn metrics_count_the_operations_of_the_store() -> Result<()> {
-    let cluster = StoreCluster::found(&[])?;
+    let cluster = StoreCluster::bootstrap(&[])?;
     let leader = cluster.leader(&[0, 1, 2])?;
     let follower = (leader + 1) % 3;
     let before = page(cluster.port(follower))?;

@@ -113,7 +113,7 @@ fn restores(ctl: &Etcdctl, folder: &Path) -> Result<()> {
 
 #[test]
 fn users_are_replicated_and_outlast_restarts_and_snapshots() -> Result<()> {
-    let mut cluster = StoreCluster::found(&[CHEAP])?;
+    let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
     cluster.kill(2)?;
     says(&ctl, "role add first", "start, upgrade or remove member")?;
@@ -223,7 +223,7 @@ fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<
         command.arg("store");
         command
     };
-    let mut cluster = StoreCluster::found(&[CHEAP])?;
+    let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
     cluster.kill(2)?;
     convert_data(&cluster.data(2), "0.4")?;

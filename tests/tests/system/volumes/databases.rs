@@ -41,7 +41,7 @@ fn postgres_servers_keep_their_rows_through_container_master_and_node_faults() -
         tests::skip::because("PostgreSQL is not installed");
         return Ok(());
     };
-    let mut cluster = found()?;
+    let mut cluster = bootstrap()?;
     let manifest = POSTGRESQL.replace("$POSTGRESQL", &programs.display().to_string());
     let start = Instant::now();
     cluster.kubectls[0].run_with("apply -f -", &manifest)?;
@@ -79,7 +79,7 @@ fn start(host: Host, name: &str, join: &[String]) -> Result<Machine> {
     Machine::start(host, "server", name, &[&[advertise], join].concat())
 }
 
-pub(super) fn found() -> Result<Cluster> {
+pub(super) fn bootstrap() -> Result<Cluster> {
     let network = Network::new()?;
     let mut machines = vec![start(network.host(10)?, MASTERS[0], &[])?];
     let mut kubectls = vec![machines[0].kubectl()?];

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tests::{Cluster, Kubectl, contains, eventually, from_conda, repository, run, xebec};
 
-use super::databases::{MASTERS, POSTGRESQL, ask, found, leader};
+use super::databases::{MASTERS, POSTGRESQL, ask, bootstrap, leader};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const UNDO: [&str; 3] = ["undo", "namespace/shop", "--yes"];
@@ -31,7 +31,7 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
         tests::skip::because("PostgreSQL and helm are not installed");
         return Ok(());
     };
-    let mut cluster = found()?;
+    let mut cluster = bootstrap()?;
     let first = leader(&cluster)?;
     // The database runs on a master that survives.
     let home = (first + 1) % 3;

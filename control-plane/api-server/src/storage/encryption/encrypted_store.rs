@@ -46,7 +46,7 @@ impl EncryptedStore {
     pub async fn open(store: Arc<dyn Store>, root_path: &Path) -> Result<Self, EncryptionError> {
         let ring = match store.get(RING_KEY.as_bytes()).await?.0 {
             Some(entry) => decode(&entry, root_path)?,
-            None => found(store.as_ref(), root_path).await?,
+            None => init_key_ring(store.as_ref(), root_path).await?,
         };
         Ok(Self(Arc::new(Shared {
             store,
@@ -213,7 +213,7 @@ pub(super) fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, Encrypt
 }
 
 /// Creates the first key ring of a store, or returns another master's ring if that was stored first.
-async fn found(store: &dyn Store, root_path: &Path) -> Result<KeyRing, EncryptionError> {
+async fn init_key_ring(store: &dyn Store, root_path: &Path) -> Result<KeyRing, EncryptionError> {
     let roots = match root::read(root_path)? {
         Some(roots) => roots,
         None => root::create(root_path)?,

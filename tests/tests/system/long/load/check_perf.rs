@@ -43,9 +43,9 @@ fn etcdctl_check_perf_passes_on_one_member() -> Result<()> {
 
 #[test]
 fn etcdctl_check_perf_passes_on_three_members() -> Result<()> {
-    let cluster = StoreCluster::found(&[])?;
+    let cluster = StoreCluster::bootstrap(&[])?;
     passes(&cluster.ctls(&ALL)?[1], || {
-        let etcd = StoreCluster::found_of(Program::Etcd35, &[])?;
+        let etcd = StoreCluster::bootstrap_with(Program::Etcd35, &[])?;
         failures(&etcd.ctls(&ALL)?[1])
     })?;
     cluster.check_hashes(&ALL)

@@ -26,7 +26,7 @@ async fn connect(cluster: &StoreCluster, members: &[usize]) -> Result<Client> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rust_etcd_client_works_against_three_members() -> Result<()> {
-    let cluster = StoreCluster::found(&[])?;
+    let cluster = StoreCluster::bootstrap(&[])?;
     let mut client = connect(&cluster, &[0, 1, 2]).await?;
     keys(&mut client).await?;
     transactions(&mut client).await?;

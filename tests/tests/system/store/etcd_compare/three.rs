@@ -100,7 +100,7 @@ async fn at_followers(
 /// Runs all cases that change the membership, in order, on one cluster of `program`. Returns the trace lines of each case, and stops after
 /// the first case that fails.
 async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
-    let mut cluster = StoreCluster::found_of(program, FLAGS)?;
+    let mut cluster = StoreCluster::bootstrap_with(program, FLAGS)?;
     let mut traces = Vec::new();
     for case in cases::MEMBERS {
         if cluster.members[LEADER].process.is_some() {
@@ -159,8 +159,8 @@ async fn followers_respond_like_the_followers_of_etcd() -> Result<()> {
     let mut responses = ExpectedResponses::of("followers")?;
     let mut findings = Vec::new();
     let clusters = [
-        StoreCluster::found_of(Program::Xebec, FLAGS)?,
-        StoreCluster::found_of(Program::Etcd35, FLAGS)?,
+        StoreCluster::bootstrap_with(Program::Xebec, FLAGS)?,
+        StoreCluster::bootstrap_with(Program::Etcd35, FLAGS)?,
     ];
     let asked = cases::all().filter(|case| case.name.contains(&only));
     for (number, case) in asked.enumerate() {
