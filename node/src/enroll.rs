@@ -7,7 +7,6 @@
 
 mod files;
 mod join;
-mod reconnect;
 mod renew;
 mod request;
 pub(crate) mod settings;
@@ -30,7 +29,6 @@ use files::Files;
 use request::{Purpose, Subject};
 
 pub(crate) use cluster_settings::ClusterSettings;
-pub use reconnect::reconnect;
 pub use settings::saved_settings;
 pub use token_client::TokenClient;
 pub use trust::{CertificateError, cluster_ca, key_hash, pem_der, pem_key_hash};

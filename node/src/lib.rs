@@ -26,6 +26,7 @@ mod node;
 mod node_key;
 mod offline;
 mod preflight;
+mod reconnect;
 mod runtime_class;
 
 pub use node_core::config::{
@@ -46,7 +47,7 @@ pub use node_server::healthz::serve_healthz;
 pub use agent::run;
 pub use enroll::{
     CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
-    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, reconnect, saved_settings,
+    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};
@@ -58,3 +59,4 @@ pub use node_network::{
 };
 pub use offline::has_stored_pods;
 pub use preflight::{PreflightFailure, check_kernel, check_programs, check_resources};
+pub use reconnect::reconnect;

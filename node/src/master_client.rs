@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use http::{Extensions, Request, Response, Uri};
+use futures::future::BoxFuture;
+use http::{Extensions, Request, Response, StatusCode, Uri};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo, capture_connection};
@@ -24,15 +25,15 @@ use tokio::time::{Instant, Sleep};
 use tower::retry::{Policy, Retry};
 use tower::{BoxError, ServiceBuilder, ServiceExt};
 
-use crate::enroll::reconnect;
+use crate::reconnect;
 
 /// The advice for an error that [`is_unavailable`] accepts. It is conditional, because a master whose disk is full sends the same status.
 pub const UNAVAILABLE_FIX: &str = "if the cluster has no quorum, start the other masters; `xebec status` on a master shows the cause";
 
-/// The timeout of a connection, TLS included, unless the configuration has a shorter one.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time, from the first attempt of a request, after which it is not retried. It covers an election. A number of retries is not enough
-/// of a limit, because a master without a quorum holds each attempt for several seconds.
+/// The timeout of a connection, DNS and TLS included, if the configuration has none. It is client-go's, and outlasts a dead DNS server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time, from the first attempt of a request, after which a 503 or 504 is not retried. A number of retries is not enough of a limit,
+/// because a master without a leader holds each attempt for longer than an election takes.
 const RETRY_WINDOW: Duration = Duration::from_secs(5);
 const MAX_RETRIES: u32 = 8;
 
@@ -71,7 +72,7 @@ pub(crate) fn with_tls(
     let connector = Connector {
         tls: Arc::new(tls),
         server_name: server_name.transpose().map_err(invalid)?,
-        timeout: CONNECT_TIMEOUT.min(config.connect_timeout.unwrap_or(CONNECT_TIMEOUT)),
+        timeout: config.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
     };
     let mut connector = TimeoutConnector::new(tower::service_fn(move |uri: Uri| {
         let connector = connector.clone();
@@ -113,20 +114,20 @@ impl Connector {
         let is_plain = uri.scheme_str() == Some("http");
         let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
         let limit = self.timeout;
-        let open = move |address: SocketAddr| self.clone().open(uri.clone(), address).boxed();
+        let open = move |address: SocketAddr| self.open(uri.clone(), address);
         connect::any_address(&host, port, limit, open).await
     }
 
-    async fn open(self, uri: Uri, address: SocketAddr) -> io::Result<Stream> {
+    fn open(&self, uri: Uri, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
         let mut https = HttpsConnectorBuilder::new()
-            .with_tls_config(Arc::unwrap_or_clone(self.tls))
+            .with_tls_config(ClientConfig::clone(&self.tls))
             .https_or_http();
-        if let Some(name) = self.server_name {
+        if let Some(name) = self.server_name.clone() {
             https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
         let tcp = tower::service_fn(move |_: Uri| open_tcp(address).boxed());
         let opening = https.enable_http1().wrap_connector(tcp).oneshot(uri);
-        opening.await.map_err(io_error)
+        opening.map(|opened| opened.map_err(io_error)).boxed()
     }
 }
 
@@ -176,7 +177,7 @@ fn retrying(client: Client) -> Client {
     Client::new(service, namespace)
 }
 
-/// kube's retry policy for one request, limited to [`RETRY_WINDOW`].
+/// kube's retry policy for one request, limited to [`RETRY_WINDOW`]. A 429 is exempt, because a busy master queues a request for longer.
 #[derive(Clone)]
 struct RetryBriefly {
     policy: RetryPolicy,
@@ -202,7 +203,9 @@ impl Policy<Request<Body>, Response<Body>, BoxError> for RetryBriefly {
         outcome: &mut Result<Response<Body>, BoxError>,
     ) -> Option<Sleep> {
         let pause = self.policy.retry(request, outcome)?;
-        (Instant::now() < self.until).then_some(pause)
+        let is_busy =
+            matches!(outcome, Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS);
+        (is_busy || Instant::now() < self.until).then_some(pause)
     }
 
     fn clone_request(&mut self, request: &Request<Body>) -> Option<Request<Body>> {
@@ -227,5 +230,19 @@ mod tests {
             let seconds = began.elapsed().as_secs();
             assert!((least..=most).contains(&seconds), "{seconds} s");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_a_busy_master_rejects_after_a_long_wait_is_retried() {
+        let began = Instant::now();
+        let master = tower::service_fn(move |_: Request<Body>| async move {
+            let is_busy = began.elapsed() < RETRY_WINDOW;
+            tokio::time::sleep(3 * RETRY_WINDOW).await;
+            let status: u16 = if is_busy { 429 } else { 200 };
+            Response::builder().status(status).body(Body::empty())
+        });
+        let client = retrying(Client::new(master, "default"));
+        let response = client.send(Request::new(Body::empty())).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
     }
 }

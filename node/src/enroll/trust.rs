@@ -1,5 +1,7 @@
 //! Discovers a cluster's CA, and verifies that it is the one that the token names. Nothing secret is sent here.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::Kubeconfig;
 use kube::{Api, Config};
@@ -8,7 +10,11 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::EnrollError;
-use crate::{is_unavailable, master_client};
+use crate::{is_unavailable, master_client, reconnect};
+
+/// The timeout of the connection for `cluster-info`. It is shorter than that of the request, so that the error can name each address of
+/// the master.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a certificate cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +48,7 @@ enum KubeconfigCaError {
 /// Fails if the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     // A master that joins and a preflight check ask only once, so the client must outlast an election.
-    let advertised = super::reconnect(
+    let advertised = reconnect(
         || advertised_cas(server, true),
         |error| matches!(error, EnrollError::Unreachable { .. }),
     );
@@ -111,6 +117,7 @@ async fn advertised_cas(
     // Otherwise the system's CAs are loaded, and a minimal machine has none.
     config.root_cert = Some(Vec::new());
     config.default_retry = retries;
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
     let client = master_client(&config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     let info = api::with_heartbeat_timeout(api.get("cluster-info"))
