@@ -126,8 +126,14 @@ async fn send<T: DeserializeOwned>(
         .await
 }
 
+/// Converts a failed request to an error for the user. That of an unavailable master keeps its type, which [`crate::errors::advice`] needs.
 fn explained(error: kube::Error) -> anyhow::Error {
+    let is_unavailable = node::is_unavailable(&error);
     match error {
+        kube::Error::Api(mut status) if is_unavailable => {
+            status.message = output::printable(&status.message);
+            kube::Error::Api(status).into()
+        }
         kube::Error::Api(status) if status.code == 404 => {
             anyhow!("this cluster keeps no history: that needs masters of Xebec 0.4 or later")
         }

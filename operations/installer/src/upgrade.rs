@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
+use admin::errors::describe;
 use admin::poll::until;
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
@@ -97,8 +98,9 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
     prepare_rollback(args, &changes).await.context(UNCHANGED)?;
     for (done, change) in changes.iter().enumerate() {
         if let Err(failure) = change.carry_out(cluster, args).await {
+            let failure = describe(&failure);
             bail!(
-                "stopped after {done} of {} machines: {failure:#}\nRun the same command to resume, or `xebec upgrade --rollback` to roll back.",
+                "stopped after {done} of {} machines: {failure}\nRun the same command to resume, or `xebec upgrade --rollback` to roll back.",
                 changes.len()
             );
         }

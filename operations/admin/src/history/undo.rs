@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use history::api::{Action, Effect, Plan, Query, Step, UNDOS};
 use http::Method;
 use kube::Client;
 
 use super::{confirm, explained, output, send};
 use crate::cluster::ClusterAccess;
+use crate::errors;
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);
@@ -205,12 +206,12 @@ impl Session<'_> {
         loop {
             let url = self.query.url(self.namespace(), UNDOS);
             let response = send(&self.client, Method::POST, url);
-            let why = match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            let cause = match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
                 Ok(Ok(plan)) => match reason_to_retry(&plan) {
                     Some(_) if self.args.dry_run && began.elapsed() > LONGEST_RETRY => {
                         return Ok(plan);
                     }
-                    Some(why) => why,
+                    Some(why) => anyhow!(output::printable(&why)),
                     None => return Ok(plan),
                 },
                 Ok(Err(kube::Error::Api(status))) if status.code < 429 => {
@@ -221,17 +222,18 @@ impl Session<'_> {
                         self.client = other;
                     }
                     let error = failed.ok().and_then(Result::err);
-                    error.map_or("the API does not respond".to_owned(), |error| {
-                        format!("{:#}", explained(error))
-                    })
+                    error.map_or_else(|| anyhow!("the API does not respond"), explained)
                 }
             };
-            let why = output::printable(&why);
             if began.elapsed() >= self.args.timeout {
-                bail!("timed out: {why}");
+                return Err(cause.context("timed out"));
             }
+            let why = output::printable(&errors::describe(&cause));
             if began.elapsed() > LONGEST_RETRY && why != reported {
                 eprintln!("Waiting: {why}");
+                if let Some(advice) = errors::advice(&cause) {
+                    eprintln!("fix: {advice}");
+                }
                 reported = why;
             }
             tokio::time::sleep(pause).await;

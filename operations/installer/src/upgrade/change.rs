@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::errors::describe;
 use admin::poll::until;
 use anyhow::{Context, Result, anyhow, ensure};
 use masters::version;
@@ -40,7 +41,7 @@ impl Change<'_> {
         let switch = ["switch", conversion.unwrap_or_default()];
         if let Err(failure) = self.restart(&switch, &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
-            println!("{name}: {failure:#}\n{log}");
+            println!("{name}: {}\n{log}", describe(&failure));
             return Err(match self.revert(cluster, args).await {
                 Ok(()) => anyhow!(
                     "{name} did not become healthy with {}, and was rolled back to {}",

@@ -42,6 +42,8 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
         ("kubeconfig".to_owned(), "current-context: xebec-"),
         ("token create".to_owned(), ADVICE),
         ("token list".to_owned(), ADVICE),
+        ("history".to_owned(), ADVICE),
+        ("undo configmap/a --timeout 1s".to_owned(), ADVICE),
         (format!("{check} {}", generated.trim()), ADVICE),
         (
             format!("{check} a-wrong-pre-shared-token"),
