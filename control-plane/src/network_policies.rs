@@ -11,8 +11,8 @@ use std::sync::Arc;
 use api_client::{Backend, ObjectReader};
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
@@ -38,7 +38,7 @@ pub(crate) struct NetworkPolicies {
     subscribers: Mutex<mpsc::Receiver<Subscriber>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for NetworkPolicies {
     fn path(&self) -> &'static str {
         PATH

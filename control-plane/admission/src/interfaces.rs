@@ -10,7 +10,7 @@ mod options;
 mod reinvocation;
 
 use api_machinery::{Status, StrictError, Text};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
@@ -38,7 +38,7 @@ pub struct CommitPlan {
 }
 
 /// One admission plugin.
-#[async_trait]
+#[dyn_async]
 pub trait Admission: Send + Sync + 'static {
     /// Returns the plugin's upstream name, as in `--enable-admission-plugins`.
     fn name(&self) -> &'static str;
@@ -83,7 +83,7 @@ pub struct ResourceMapping {
 
 /// Looks up equivalent resources, converts objects between them, and applies defaults. It is for plugins that pass an object to a webhook
 /// or policy in a version other than the request's.
-#[async_trait]
+#[dyn_async]
 pub trait ObjectInterfaces: Send + Sync + 'static {
     /// Returns every mapping that serves the same objects, in upstream's order: all versions of the resource, and another group's resource
     /// over the same storage. The given resource is included.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use api_client::fake::Objects;
 use api_machinery::{Status, StrictError};
-use async_trait::async_trait;
 use auth::Authorization;
 use dialer::Dialer;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use crate::{
@@ -28,7 +28,7 @@ pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
 /// A server that serves no resources.
 struct NoResources;
 
-#[async_trait]
+#[dyn_async]
 impl ObjectInterfaces for NoResources {
     fn equivalents(&self, _: &str, _: &str, _: &str) -> Vec<ResourceMapping> {
         Vec::new()

@@ -13,11 +13,11 @@ use api_machinery::Status;
 use api_server::{
     ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings,
 };
-use async_trait::async_trait;
 use auth::{
     Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
 };
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use http::HeaderMap;
 use pki::{Pki, PkiConfig, PkiError};
@@ -34,7 +34,7 @@ const MAPS: &str = "/api/v1/namespaces/bench/configmaps";
 
 struct Everyone;
 
-#[async_trait]
+#[dyn_async]
 impl Authenticator for Everyone {
     async fn authenticate(
         &self,
@@ -52,7 +52,7 @@ impl Authorizer for Everyone {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Impersonation for Everyone {
     async fn impersonate(
         &self,

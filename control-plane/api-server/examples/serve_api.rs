@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use api_machinery::Status;
 use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
-use async_trait::async_trait;
 use auth::{
     Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
 };
+use dyn_async::dyn_async;
 use http::HeaderMap;
 
 struct Everyone;
 
-#[async_trait]
+#[dyn_async]
 impl Authenticator for Everyone {
     async fn authenticate(
         &self,
@@ -37,7 +37,7 @@ impl Authorizer for Everyone {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Impersonation for Everyone {
     async fn impersonate(
         &self,

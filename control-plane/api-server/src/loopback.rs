@@ -11,9 +11,9 @@ use std::sync::{Arc, OnceLock};
 
 use api_client::{Backend, Call, RawEvent, Verb, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
 use auth::UserInfo;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use http::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method};
@@ -76,7 +76,7 @@ fn agent(user: &str) -> HeaderValue {
     })
 }
 
-#[async_trait]
+#[dyn_async]
 impl Backend for Loopback {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));

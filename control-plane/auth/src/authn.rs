@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::Status;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use jiff::Timestamp;
@@ -197,7 +197,7 @@ pub(crate) fn anonymous() -> UserInfo {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Authenticator for Authentication {
     async fn authenticate(
         &self,

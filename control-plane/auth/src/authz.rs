@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{DeniedRequest, Status};
-use async_trait::async_trait;
 use config_files::Reloadable;
+use dyn_async::dyn_async;
 use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -170,7 +170,7 @@ impl Authorization {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Authorizer for Authorization {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
         self.decide(user, &AccessQuery::of(info))

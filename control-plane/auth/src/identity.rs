@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_machinery::Status;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use http::HeaderMap;
 use rustls::pki_types::CertificateDer;
 
@@ -36,7 +36,7 @@ impl UserInfo {
 pub struct PeerCertificates(pub Arc<[CertificateDer<'static>]>);
 
 /// Finds out who sent a request.
-#[async_trait]
+#[dyn_async]
 pub trait Authenticator: Send + Sync + 'static {
     /// Returns the request's user, or `None` if the request has no credentials that this authenticator recognizes. Invalid credentials are
     /// an error.
@@ -93,7 +93,7 @@ impl Decision {
 }
 
 /// Decides whether a user may do what a request asks.
-#[async_trait]
+#[dyn_async]
 pub trait Authorizer: Send + Sync + 'static {
     /// Decides synchronously whether `user` may make the request `info`, and blocks while a webhook is called. It is meant for additional
     /// permission checks during a request that has already passed its own authorization.
@@ -105,7 +105,7 @@ pub trait Authorizer: Send + Sync + 'static {
 }
 
 /// Handles impersonation, in which a request acts as another user (`kubectl --as`).
-#[async_trait]
+#[dyn_async]
 pub trait Impersonation: Send + Sync + 'static {
     /// Returns the user that the headers ask to impersonate, or `None` if they ask for no impersonation.
     ///

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::Stream;
 
 /// The identity of a caller, as the authorizer and the audit log see it.
@@ -92,7 +92,7 @@ pub enum RawEvent {
 pub type WatchStream = Pin<Box<dyn Stream<Item = RawEvent> + Send>>;
 
 /// The interface through which other components in the process call the API server.
-#[async_trait]
+#[dyn_async]
 pub trait Backend: Send + Sync + 'static {
     /// Runs the call through the API server's whole request pipeline. Returns the JSON body of the response, or the `Status` that an HTTP
     /// client would have received.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -53,7 +53,7 @@ impl Objects {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl ObjectReader for Objects {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.by_key
@@ -116,7 +116,7 @@ impl Calls {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Backend for Calls {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let body = serde_json::from_slice(&call.body).expect("JSON");

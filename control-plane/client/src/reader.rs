@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 /// The objects of one kind that changed after a revision.
@@ -34,7 +34,7 @@ pub struct ChangedObject {
 }
 
 /// Read access to the watch caches for components inside the API server, without a request. The caches hold no Events.
-#[async_trait]
+#[dyn_async]
 pub trait ObjectReader: Send + Sync + 'static {
     /// Returns an object from the cache. `namespace` is empty for cluster-scoped kinds.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;

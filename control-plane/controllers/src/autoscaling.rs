@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use api_client::{Change, EventType, Informer, ObjectKey, is_conflict, is_not_found};
 use api_machinery::{LabelSelector, Quantity, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use features::Gate;
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricStatus,
@@ -110,7 +110,7 @@ struct Autoscaling {
     selectors: Mutex<selectors::Selectors>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Autoscaling {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         self.resyncs.begin(key);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api_client::{
     Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue,
 };
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use health::Health;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ pub(crate) type Queue = WorkQueue<ObjectKey>;
 
 /// A controller, which reconciles one key at a time towards the state that its object specifies. It is called again for every change, and
 /// never concurrently for the same key.
-#[async_trait]
+#[dyn_async]
 pub(crate) trait Controller: Send + Sync + 'static {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome;
 }

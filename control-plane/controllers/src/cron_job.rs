@@ -15,7 +15,7 @@ use api_client::{
     is_not_found,
 };
 use api_machinery::{Schedule, go_quote};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -92,7 +92,7 @@ struct CronJobController {
     jobs: Informer<Job>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for CronJobController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(cached) = self.cron_jobs.get(key) else {

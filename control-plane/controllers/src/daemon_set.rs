@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
@@ -92,7 +92,7 @@ struct DaemonSetController {
     failed_pods: Backoff<(String, i64, String)>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for DaemonSetController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(set) = self.sets.get(key) else {

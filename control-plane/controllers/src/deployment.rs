@@ -14,7 +14,7 @@ mod status;
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, Kind, ObjectKey, is_already_exists, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
@@ -122,7 +122,7 @@ impl Rollout {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for DeploymentController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(deployment) = self.deployments.get(key) else {

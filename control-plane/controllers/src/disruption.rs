@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, Kind, ObjectKey, Verb, is_conflict, is_not_found};
 use api_machinery::{Status, decode_response, go_quote};
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
@@ -139,7 +139,7 @@ struct DisruptionController {
     pods: Informer<Pod>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for DisruptionController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(budget) = self.budgets.get(key) else {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{EventRecorder, EventType, ObjectKey, Propagation};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ fn uid_key(uid: &str) -> ObjectKey {
     ObjectKey::new("", uid)
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for GarbageCollector {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         // With part of the graph missing, an owner's dependents could be overlooked.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -172,7 +172,7 @@ fn resource_version(job: &Job) -> u64 {
         .unwrap_or(0)
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for JobController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         // A former job's pod that cannot be written does not hold up the job that has its name now.

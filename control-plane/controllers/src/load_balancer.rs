@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -135,7 +135,7 @@ struct LoadBalancers {
     rewrites: Mutex<HashMap<String, u32>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for LoadBalancers {
     async fn reconcile(&self, _: &ObjectKey) -> Outcome {
         let services = self.current();

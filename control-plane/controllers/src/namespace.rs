@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use api_client::{Change, Client, Informer, ObjectKey, Verb, escape, is_conflict, is_not_found};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -93,7 +93,7 @@ impl RemainingContent {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for NamespaceController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(cached) = self

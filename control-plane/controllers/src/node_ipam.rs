@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -118,7 +118,7 @@ fn spans(blocks: &[String], node: &str) -> Vec<((u128, u128), String)> {
     blocks.map(span).collect()
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for NodeIpam {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(node) = self.nodes.get(key) else {

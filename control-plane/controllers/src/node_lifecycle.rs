@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -121,7 +121,7 @@ struct NodeLifecycle {
     last_eviction: Mutex<HashMap<String, Timestamp>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for NodeLifecycle {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(node) = self.nodes.get(key) else {

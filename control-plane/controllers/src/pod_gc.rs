@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, Summaries, is_not_found};
-use async_trait::async_trait;
 use corev1_helpers::toleration_seconds;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -132,7 +132,7 @@ struct PodGc {
     missing: Missing,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for PodGc {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         if *key == finished_key() {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use api_client::{Client, Informer, ObjectKey, Patch, Verb};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use k8s_openapi::api::admissionregistration::v1::{
     NamedRuleWithOperations, ParamKind, ValidatingAdmissionPolicy,
 };
@@ -46,7 +46,7 @@ struct PolicyTypes {
     policies: Informer<ValidatingAdmissionPolicy>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for PolicyTypes {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(policy) = self.policies.get(key) else {

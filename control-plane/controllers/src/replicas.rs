@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Informer, ObjectKey, Summaries, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 
@@ -152,7 +152,7 @@ impl<K: Replicated> ReplicaController<K> {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl<K: Replicated> Controller for ReplicaController<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(owner) = self.owners.get(key) else {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_client::{Informer, ObjectKey, is_already_exists};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -42,7 +42,7 @@ struct RootCa {
     config_maps: Informer<ConfigMap>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for RootCa {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         if !is_active_namespace(self.namespaces.get(key).as_deref()) {

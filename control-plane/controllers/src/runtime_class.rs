@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use api_client::{Informer, ObjectKey, is_already_exists};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::node::v1::{RuntimeClass, Scheduling};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -55,7 +55,7 @@ struct RuntimeClasses {
     classes: Informer<RuntimeClass>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for RuntimeClasses {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let known = CLASSES.into_iter().find(|(name, ..)| *name == key.name);

@@ -9,7 +9,7 @@ mod unused_tokens;
 use std::sync::Arc;
 
 use api_client::{Change, Informer, ObjectKey, is_already_exists};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -70,7 +70,7 @@ struct ServiceAccounts {
     accounts: Informer<ServiceAccount>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for ServiceAccounts {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let exists = self

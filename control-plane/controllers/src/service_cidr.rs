@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::SignedDuration;
@@ -68,7 +68,7 @@ struct ServiceCidrs {
     addresses: Informer<IPAddress>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for ServiceCidrs {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(range) = self.ranges.get(key) else {

@@ -17,7 +17,7 @@ use api_client::{
     Change, DeleteOptions, EventType, Informer, ObjectKey, is_already_exists, is_conflict,
     is_not_found,
 };
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ struct StatefulSetController {
     superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for StatefulSetController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let superseded = self.superseded.lock().remove(key);

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use api_client::{Client, ObjectKey, Verb, escape, is_conflict, is_not_found};
 use api_machinery::{ListResponse, Status};
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration as Migration;
 use k8s_openapi::jiff::SignedDuration;
 use parking_lot::Mutex;
@@ -75,7 +75,7 @@ struct Work {
     reported: Instant,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Migrator {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         // Not from the informer, whose stale status would start a migration twice.

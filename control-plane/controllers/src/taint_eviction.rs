@@ -12,8 +12,8 @@ use std::sync::Arc;
 use api_client::{
     Change, Client, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found,
 };
-use async_trait::async_trait;
 use corev1_helpers::toleration_seconds;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -105,7 +105,7 @@ struct TaintEviction {
     deadlines: Deadlines,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for TaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let known = self.deadlines.lock().remove(key);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, Informer, ObjectKey, Patch, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -51,7 +51,7 @@ struct Ttl {
     step: Mutex<usize>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Ttl {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let wanted = STEPS[self.step()].2.to_string();

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey, Propagation, is_not_found};
-use async_trait::async_trait;
 use component_metrics::Component::ControllerManager;
 use component_metrics::{HistogramVec, exponential_buckets};
+use dyn_async::dyn_async;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -40,7 +40,7 @@ struct TtlAfterFinished {
     jobs: Informer<Job>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for TtlAfterFinished {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(job) = self.jobs.get(key) else {

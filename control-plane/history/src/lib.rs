@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use api_machinery::{Status, Timestamp};
 use api_server::{Extension, ExtensionRequest, Host, Op, Write};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -123,7 +123,7 @@ impl History {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for History {
     fn path(&self) -> &'static str {
         api::PATH

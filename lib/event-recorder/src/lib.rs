@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Event, ObjectReference};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
@@ -52,7 +52,7 @@ pub struct WriteError {
 }
 
 /// The part of the API that the recorder needs to write Events.
-#[async_trait]
+#[dyn_async]
 pub trait Sink: Send + Sync {
     async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError>;
     /// Applies a JSON merge patch.

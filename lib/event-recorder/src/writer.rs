@@ -234,7 +234,7 @@ mod tests {
         created: Arc<Mutex<Vec<String>>>,
     }
 
-    #[async_trait::async_trait]
+    #[dyn_async::dyn_async]
     impl Sink for Api {
         async fn create(&self, _: &str, event: &Event) -> Result<(), WriteError> {
             if Instant::now() < self.returns_at {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use event_recorder::{EventType, Occurrence, Options, Sink, WriteError, Writer};
 use features::KubernetesVersion;
 use k8s_openapi::api::core::v1::{
@@ -210,7 +210,7 @@ fn failed(error: kube::Error) -> WriteError {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Sink for ApiSink {
     async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError> {
         let events: Api<Event> = Api::namespaced(self.0.clone(), namespace);

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::net::IpAddr;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub struct HostPort {
 }
 
 /// The parts of the node agent that the network code uses: the container runtime, the host ports and the recording of Events.
-#[async_trait]
+#[dyn_async]
 pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>>;

@@ -38,7 +38,7 @@ pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
 /// A stub node agent for tests, which ignores every call.
 pub(crate) struct NoAgent;
 
-#[async_trait::async_trait]
+#[dyn_async::dyn_async]
 impl NodeAgent for NoAgent {
     async fn update_pod_cidr(
         &self,

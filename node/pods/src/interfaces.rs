@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::stream::BoxStream;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
@@ -71,7 +71,7 @@ pub type Trigger = Option<String>;
 
 /// The CRI calls that pods need. Stopping or removing something that does not exist succeeds. A call that creates or starts something must
 /// be awaited to completion: if it is cancelled, the runtime may leave a shim, a mount or a cgroup that it does not list.
-#[async_trait]
+#[dyn_async]
 pub trait Runtime: Send + Sync {
     /// Returns whether the runtime's lists are complete, so that a container or sandbox that it does not list is really gone.
     fn lists_are_complete(&self) -> bool;
@@ -119,7 +119,7 @@ pub trait Runtime: Send + Sync {
 }
 
 /// The directories and volumes of pods.
-#[async_trait]
+#[dyn_async]
 pub trait Volumes: Send + Sync {
     fn pod_dir(&self, uid: &str) -> PathBuf;
     /// Returns the UIDs of the pods whose directory for volumes exists on this node.
@@ -137,7 +137,7 @@ pub trait Volumes: Send + Sync {
 }
 
 /// The calls to the API server that the pod workers need.
-#[async_trait]
+#[dyn_async]
 pub trait Api: Send + Sync {
     /// The pods that are bound to this node. The stream retries by itself, and never ends.
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>>;
@@ -150,7 +150,7 @@ pub trait Api: Send + Sync {
 }
 
 /// The cgroups and devices of pods.
-#[async_trait]
+#[dyn_async]
 pub trait Resources: Send + Sync {
     async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError>;
     async fn limit_cgroup(&self, pod: &Pod, limits: PodResources);
@@ -164,7 +164,7 @@ pub trait Resources: Send + Sync {
 }
 
 /// The node's network: host ports, tunnels and NetworkPolicies.
-#[async_trait]
+#[dyn_async]
 pub trait Network: Send + Sync {
     /// Passes the addresses of the pod's ready sandbox to the parts of the node's network that need them: host ports, tunnels and
     /// NetworkPolicy enforcement. `sandbox` is `None` if the pod has no ready sandbox.

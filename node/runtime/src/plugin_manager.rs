@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use health::Backoff;
 use node_core::dir_watch::DirWatch;
 use rustix::fs::inotify::WatchFlags;
@@ -41,7 +41,7 @@ pub struct PluginInfo {
 }
 
 /// Registers the plugins of one type.
-#[async_trait]
+#[dyn_async]
 pub trait Handler: Send + Sync {
     /// Returns the plugin type that this handler accepts: `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
     fn plugin_type(&self) -> &'static str;
@@ -53,7 +53,7 @@ pub trait Handler: Send + Sync {
 }
 
 /// A plugin that a handler has registered.
-#[async_trait]
+#[dyn_async]
 pub trait Registered: Send + Sync {
     /// Runs for as long as the plugin's socket exists. If this method returns earlier, the plugin is deregistered and asked to register
     /// again.

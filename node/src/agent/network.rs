@@ -19,7 +19,7 @@ struct Callbacks {
     host_ports: Arc<HostPorts>,
 }
 
-#[async_trait::async_trait]
+#[dyn_async::dyn_async]
 impl NodeAgent for Callbacks {
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
         Ok(self.cri.update_pod_cidr(pod_cidr).await?)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use tokio::sync::watch;
 
 /// The result of a call to a volume driver. Errors are gRPC statuses, as in CSI.
@@ -121,7 +121,7 @@ pub struct Usage {
 }
 
 /// A volume driver on this node. Every call must be idempotent, since it may be repeated after a crash or a timeout.
-#[async_trait]
+#[dyn_async]
 pub trait Driver: Send + Sync {
     /// Returns the driver's information about this node.
     async fn info(&self) -> Result<NodeInfo>;

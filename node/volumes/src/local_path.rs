@@ -7,7 +7,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use node_core::mounts;
 use tonic::Status;
 
@@ -24,7 +24,7 @@ const SIGNATURE_BYTES: u64 = 2 << 20;
 /// The driver of `local` PersistentVolumes. A volume's context has its `path`.
 pub(super) struct LocalPath;
 
-#[async_trait]
+#[dyn_async]
 impl Driver for LocalPath {
     async fn info(&self) -> Result<NodeInfo> {
         Ok(NodeInfo::default())

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use node_core::mounts;
 use tonic::Status;
 
@@ -22,7 +22,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The driver of NFS volumes. A volume's context has its `server` and `path`.
 pub(super) struct Nfs;
 
-#[async_trait]
+#[dyn_async]
 impl Driver for Nfs {
     async fn info(&self) -> Result<NodeInfo> {
         Ok(NodeInfo::default())

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use http::Method;
 use pki::{Pki, Rotated, RotationError, RotationStep, rotate};
 use raft_store::Store;
@@ -24,7 +24,7 @@ pub struct CertificatesApi {
     pub pki: Pki,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for CertificatesApi {
     fn path(&self) -> &'static str {
         PATH

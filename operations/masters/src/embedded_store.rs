@@ -12,8 +12,8 @@ use api_server::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
     Txn, TxnResult, WatchBatch,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use raft_store as store;
 use tokio::sync::watch;
 
@@ -220,7 +220,7 @@ async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
 
 struct EmbeddedWatch(store::Watcher);
 
-#[async_trait]
+#[dyn_async]
 impl StoreWatch for EmbeddedWatch {
     async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         match self.0.next().await {
@@ -238,7 +238,7 @@ impl StoreWatch for EmbeddedWatch {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Store for EmbeddedStore {
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
         let range = store::KeyRange::single(Bytes::copy_from_slice(key));

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
 use control_plane::LivingMasters;
+use dyn_async::dyn_async;
 use http::Method;
 use http::header::AUTHORIZATION;
 use raft_store::{Error, Member, Store};
@@ -44,7 +44,7 @@ pub struct Masters {
     pub snapshots: Option<watch::Receiver<backups::Report>>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for Masters {
     fn path(&self) -> &'static str {
         PATH

@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::{CONTAINER_LISTS, containers, forbid, writes};
@@ -45,7 +45,7 @@ fn images(pod: &Value) -> HashSet<&str> {
         .collect()
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for AlwaysPullImages {
     fn name(&self) -> &'static str {
         "AlwaysPullImages"

@@ -3,7 +3,7 @@
 //! Upstream: `plugin/pkg/admission/antiaffinity`.
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use super::{forbid, writes};
 use crate::interfaces::{Admission, Attributes};
@@ -18,7 +18,7 @@ const TERMS: [&str; 4] = [
 
 pub(super) struct LimitPodHardAntiAffinityTopology;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for LimitPodHardAntiAffinityTopology {
     fn name(&self) -> &'static str {
         "LimitPodHardAntiAffinityTopology"

@@ -4,10 +4,10 @@
 //! Upstream: `plugin/pkg/admission/certificates`.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Status, go_quote};
-use async_trait::async_trait;
 use auth::{AccessQuery, Authorization, SUPERUSERS, UserInfo};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dyn_async::dyn_async;
 use pki::parse_csr;
 
 use super::forbid;
@@ -41,7 +41,7 @@ pub(super) struct CertificateApproval {
     pub(super) authorization: Authorization,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for CertificateApproval {
     fn name(&self) -> &'static str {
         "CertificateApproval"
@@ -74,7 +74,7 @@ pub(super) struct CertificateSigning {
     pub(super) authorization: Authorization,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for CertificateSigning {
     fn name(&self) -> &'static str {
         "CertificateSigning"
@@ -114,7 +114,7 @@ pub(super) struct PodCertificateSigning {
     pub(super) authorization: Authorization,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodCertificateSigning {
     fn name(&self) -> &'static str {
         "PodCertificateSigning"
@@ -154,7 +154,7 @@ pub(super) struct ClusterTrustBundleAttest {
     pub(super) authorization: Authorization,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ClusterTrustBundleAttest {
     fn name(&self) -> &'static str {
         "ClusterTrustBundleAttest"
@@ -191,7 +191,7 @@ impl Admission for ClusterTrustBundleAttest {
 
 pub(super) struct CertificateSubjectRestriction;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for CertificateSubjectRestriction {
     fn name(&self) -> &'static str {
         "CertificateSubjectRestriction"
@@ -227,7 +227,7 @@ impl Admission for CertificateSubjectRestriction {
 /// Upstream does this in the registry's storage code for that kind.
 pub(super) struct CertificateRequester;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for CertificateRequester {
     fn name(&self) -> &'static str {
         "CertificateRequester"

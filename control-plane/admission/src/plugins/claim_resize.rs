@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::forbid;
@@ -34,7 +34,7 @@ fn class(claim: &Value) -> &str {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PersistentVolumeClaimResize {
     fn name(&self) -> &'static str {
         "PersistentVolumeClaimResize"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, default_class};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
@@ -19,7 +19,7 @@ pub(super) struct DefaultIngressClass {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for DefaultIngressClass {
     fn name(&self) -> &'static str {
         "DefaultIngressClass"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, default_class, is_default_storage_class};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
@@ -17,7 +17,7 @@ pub(super) struct DefaultStorageClass {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for DefaultStorageClass {
     fn name(&self) -> &'static str {
         "DefaultStorageClass"

@@ -4,7 +4,7 @@
 //! Upstream: `plugin/pkg/admission/defaulttolerationseconds`.
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::{Value, json};
 
 use super::push;
@@ -28,7 +28,7 @@ impl Default for DefaultTolerations {
 
 pub(super) struct DefaultTolerationSeconds(pub DefaultTolerations);
 
-#[async_trait]
+#[dyn_async]
 impl Admission for DefaultTolerationSeconds {
     fn name(&self) -> &'static str {
         "DefaultTolerationSeconds"

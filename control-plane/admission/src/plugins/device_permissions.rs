@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{FieldError, FieldPath, ObjectExt, Status};
-use async_trait::async_trait;
 use auth::{AccessQuery, Authorization, SUPERUSERS, UserInfo};
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use crate::interfaces::{Admission, Attributes, Operation};
@@ -28,7 +28,7 @@ pub(super) struct DevicePermissions {
     pub(super) authorization: Authorization,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for DevicePermissions {
     fn name(&self) -> &'static str {
         "DevicePermissions"

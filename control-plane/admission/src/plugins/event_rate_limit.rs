@@ -8,8 +8,8 @@ use std::num::NonZeroU32;
 use std::time::Instant;
 
 use api_machinery::{ObjectExt, Reason, Status};
-use async_trait::async_trait;
 use config_files::{ConfigError, decode_kind, require};
+use dyn_async::dyn_async;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
@@ -133,7 +133,7 @@ impl EventRateLimit {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for EventRateLimit {
     fn name(&self) -> &'static str {
         "EventRateLimit"

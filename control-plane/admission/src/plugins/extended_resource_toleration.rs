@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
 use component_helpers::is_extended_resource_name;
+use dyn_async::dyn_async;
 use serde_json::json;
 
 use super::{containers, push, writes};
@@ -15,7 +15,7 @@ use crate::interfaces::{Admission, Attributes};
 
 pub(super) struct ExtendedResourceToleration;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ExtendedResourceToleration {
     fn name(&self) -> &'static str {
         "ExtendedResourceToleration"

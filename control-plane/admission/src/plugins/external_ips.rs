@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::{forbid, writes};
@@ -21,7 +21,7 @@ fn addresses(service: Option<&Value>) -> HashSet<&Value> {
         .collect()
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for DenyServiceExternalIps {
     fn name(&self) -> &'static str {
         "DenyServiceExternalIPs"

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
 use config_files::{ConfigError, beside, decode};
+use dyn_async::dyn_async;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use webhook_client::{CallError, ResponseCache, Webhook};
@@ -115,7 +115,7 @@ fn review(attributes: &Attributes, pod: &Value) -> Value {
     })
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ImagePolicyWebhook {
     fn name(&self) -> &'static str {
         "ImagePolicyWebhook"

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Quantity, Status};
-use async_trait::async_trait;
 use component_helpers::resource::{Field, Options, ResourceList, pod_total, quantities};
+use dyn_async::dyn_async;
 use features::KubernetesVersion;
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ pub(super) struct LimitRanger {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for LimitRanger {
     fn name(&self) -> &'static str {
         "LimitRanger"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, StatusCause};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use super::{forbid, namespace_of};
 use crate::interfaces::{Admission, Attributes, Operation};
@@ -23,7 +23,7 @@ impl NamespaceLifecycle {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for NamespaceLifecycle {
     fn name(&self) -> &'static str {
         "NamespaceLifecycle"

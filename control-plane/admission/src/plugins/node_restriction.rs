@@ -11,10 +11,10 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::{MIRROR_ANNOTATION, is_mirror};
 use api_machinery::{ObjectExt, Status, go_quote};
-use async_trait::async_trait;
 use auth::{AccessQuery, Authorization, node_name};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dyn_async::dyn_async;
 use pki::parse_csr;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub(super) struct NodeRestriction {
 
 type Decision = Result<(), String>;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for NodeRestriction {
     fn name(&self) -> &'static str {
         "NodeRestriction"

@@ -7,8 +7,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
 use auth::{AccessQuery, Authorization};
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::forbid;
@@ -98,7 +98,7 @@ impl OwnerReferencesPermissionEnforcement {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for OwnerReferencesPermissionEnforcement {
     fn name(&self) -> &'static str {
         "OwnerReferencesPermissionEnforcement"

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{FieldError, FieldPath, ObjectExt, Status, go_quote};
-use async_trait::async_trait;
 use auth::{AccessQuery, Authorization, SUPERUSERS};
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use crate::interfaces::{Admission, Attributes, GroupVersionKind, ObjectInterfaces, Operation};
@@ -125,7 +125,7 @@ impl ParamPermissions {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ParamPermissions {
     fn name(&self) -> &'static str {
         "ParamPermissions"

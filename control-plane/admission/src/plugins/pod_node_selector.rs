@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, label_value_errors, qualified_name_errors};
-use async_trait::async_trait;
 use config_files::{ConfigError, decode};
+use dyn_async::dyn_async;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -104,7 +104,7 @@ impl PodNodeSelector {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodNodeSelector {
     fn name(&self) -> &'static str {
         "PodNodeSelector"

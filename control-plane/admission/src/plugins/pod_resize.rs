@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, Status, StatusCause, go_quote};
-use async_trait::async_trait;
 use component_helpers::resource::{Options, ResourceList, pod_requests, quantities};
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::forbid;
@@ -17,7 +17,7 @@ pub(super) struct PodResizeValidator {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodResizeValidator {
     fn name(&self) -> &'static str {
         "PodResizeValidator"

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, go_quote};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::forbid;
@@ -208,7 +208,7 @@ fn images<'p>(pod: &'p Value, list: &str) -> impl Iterator<Item = (&'p str, &'p 
     containers.map(|container| (container.text(&["name"]), container.text(&["image"])))
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodSecurity {
     fn name(&self) -> &'static str {
         "PodSecurity"

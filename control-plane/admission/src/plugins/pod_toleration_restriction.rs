@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
 use component_helpers::{QosClass, pod_qos};
 use config_files::{ConfigError, decode_kind};
+use dyn_async::dyn_async;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -97,7 +97,7 @@ impl PodTolerationRestriction {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodTolerationRestriction {
     fn name(&self) -> &'static str {
         "PodTolerationRestriction"

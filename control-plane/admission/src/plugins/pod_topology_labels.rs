@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
@@ -20,7 +20,7 @@ pub(super) struct PodTopologyLabels {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for PodTopologyLabels {
     fn name(&self) -> &'static str {
         "PodTopologyLabels"

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::Status;
-use async_trait::async_trait;
 use auth::Authorization;
+use dyn_async::dyn_async;
 
 use super::AdmissionContext;
 use super::exempt::is_exempt_from_policies;
@@ -73,7 +73,7 @@ impl MutatingPolicies {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for MutatingPolicies {
     fn name(&self) -> &'static str {
         Self::NAME
@@ -100,7 +100,7 @@ impl ValidatingPolicies {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ValidatingPolicies {
     fn name(&self) -> &'static str {
         VALIDATING_POLICIES.name

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::forbid;
@@ -105,7 +105,7 @@ impl Priority {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for Priority {
     fn name(&self) -> &'static str {
         "Priority"

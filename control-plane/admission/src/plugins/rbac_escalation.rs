@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use api_machinery::{Status, go_quote};
-use async_trait::async_trait;
 use auth::rbac::{
     GROUP, PolicyRule, Rbac, RoleRef, missing_permissions, not_found, quoted_list, rules_in,
 };
 use auth::{AccessQuery, Authorization};
+use dyn_async::dyn_async;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -151,7 +151,7 @@ pub(crate) fn only_for_garbage_collection(object: &Value, old: &Arc<Value>) -> b
     object == **old
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for RbacEscalation {
     fn name(&self) -> &'static str {
         "RBACEscalation"

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, Status};
-use async_trait::async_trait;
 use component_helpers::resource::{ResourceList, add, quantities};
+use dyn_async::dyn_async;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -170,7 +170,7 @@ fn to_value(list: &ResourceList) -> Value {
         .into()
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ResourceQuota {
     fn name(&self) -> &'static str {
         "ResourceQuota"

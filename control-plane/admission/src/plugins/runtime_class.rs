@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, go_quote};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use super::{forbid, push};
@@ -40,7 +40,7 @@ impl RuntimeClass {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for RuntimeClass {
     fn name(&self) -> &'static str {
         "RuntimeClass"

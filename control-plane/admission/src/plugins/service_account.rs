@@ -11,7 +11,7 @@ use std::time::Duration;
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Referent, Status, generate_name};
 use api_machinery::{is_mirror, pod_references};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::{Value, json};
 
 use super::{forbid, push};
@@ -65,7 +65,7 @@ impl ServiceAccount {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ServiceAccount {
     fn name(&self) -> &'static str {
         "ServiceAccount"

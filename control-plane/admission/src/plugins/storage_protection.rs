@@ -3,7 +3,7 @@
 //! Upstream: `plugin/pkg/admission/storage/storageobjectinuseprotection`.
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 
 use super::push;
 use crate::interfaces::{Admission, Attributes, Operation};
@@ -21,7 +21,7 @@ const PROTECTED: [(&str, &str, &str); 3] = [
 
 pub(super) struct StorageObjectInUseProtection;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for StorageObjectInUseProtection {
     fn name(&self) -> &'static str {
         "StorageObjectInUseProtection"

@@ -3,7 +3,7 @@
 //! Upstream: `plugin/pkg/admission/nodetaint`.
 
 use api_machinery::{ObjectExt, Status};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::json;
 
 use super::push;
@@ -14,7 +14,7 @@ const EFFECT: &str = "NoSchedule";
 
 pub(super) struct TaintNodesByCondition;
 
-#[async_trait]
+#[dyn_async]
 impl Admission for TaintNodesByCondition {
     fn name(&self) -> &'static str {
         "TaintNodesByCondition"

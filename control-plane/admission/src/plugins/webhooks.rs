@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::Status;
-use async_trait::async_trait;
 use auth::Authorization;
+use dyn_async::dyn_async;
 
 use super::AdmissionContext;
 use super::exempt::is_exempt_from_webhooks;
@@ -85,7 +85,7 @@ impl MutatingWebhooks {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for MutatingWebhooks {
     fn name(&self) -> &'static str {
         Self::NAME
@@ -119,7 +119,7 @@ impl ValidatingWebhooks {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Admission for ValidatingWebhooks {
     fn name(&self) -> &'static str {
         VALIDATING_WEBHOOKS.name

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use api_client::{Backend, ObjectReader};
 use api_machinery::{Kind, Status};
-use async_trait::async_trait;
 use auth::{RequestInfo, UserInfo};
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::stream::BoxStream;
 use http::{HeaderMap, Method};
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub struct VirtualRequest<'a> {
 }
 
 /// Handles creates of a kind that is not stored.
-#[async_trait]
+#[dyn_async]
 pub trait VirtualResource: Send + Sync + 'static {
     /// Returns the API group and the plural that this handler serves. A subresource follows a slash, as in `("", "serviceaccounts/token")`.
     fn resource(&self) -> (&'static str, &'static str);
@@ -68,7 +68,7 @@ pub struct Write<'a> {
 }
 
 /// The parts of the API server that an [`Extension`] may use.
-#[async_trait]
+#[dyn_async]
 pub trait Host: Send + Sync + 'static {
     /// Returns the server's store. An extension's values are encrypted and decrypted in the same way as the server's own.
     fn store(&self) -> &dyn Store;
@@ -107,7 +107,7 @@ pub trait Host: Send + Sync + 'static {
 
 /// Handles paths that the API server itself does not serve. RBAC authorizes them: by resource and namespace below `/apis/GROUP/VERSION`,
 /// and by `nonResourceURLs` elsewhere.
-#[async_trait]
+#[dyn_async]
 pub trait Extension: Send + Sync + 'static {
     /// Returns the path that the extension serves, including everything below it.
     fn path(&self) -> &'static str;

@@ -4,8 +4,8 @@
 
 use api_machinery::versions::DisabledFields;
 use api_machinery::{Schema, Status};
-use async_trait::async_trait;
 use auth::ServiceAccountTokens;
+use dyn_async::dyn_async;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::handlers::extension::{VirtualRequest, VirtualResource};
 /// Handles TokenRequests.
 pub(crate) struct TokenRequests(pub ServiceAccountTokens);
 
-#[async_trait]
+#[dyn_async]
 impl VirtualResource for TokenRequests {
     fn resource(&self) -> (&'static str, &'static str) {
         ("", "serviceaccounts/token")

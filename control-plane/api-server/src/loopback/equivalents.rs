@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use admission::{GroupVersionKind, ObjectInterfaces, ResourceMapping};
 use api_machinery::{Kind, ObjectExt, ObjectMutExt, Status, StrictError};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use crate::endpoints::decoding;
@@ -17,7 +17,7 @@ use crate::handlers::{Core, virtual_resources};
 use crate::loopback::Loopback;
 use crate::registry::Resource;
 
-#[async_trait]
+#[dyn_async]
 impl ObjectInterfaces for Loopback {
     fn equivalents(&self, group: &str, resource: &str, subresource: &str) -> Vec<ResourceMapping> {
         let Ok(core) = self.core() else {

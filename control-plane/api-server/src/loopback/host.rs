@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use api_client::{Backend, ObjectReader};
 use api_machinery::{Kind, Status};
-use async_trait::async_trait;
 use auth::{RequestInfo, UserInfo};
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use http::header::{CONTENT_TYPE, HeaderName, USER_AGENT};
 use http::{HeaderMap, Method, StatusCode};
 
@@ -41,7 +41,7 @@ fn priority(kind: &Kind) -> (bool, bool) {
     (kind.is_custom(), !kind.group.is_empty())
 }
 
-#[async_trait]
+#[dyn_async]
 impl Host for ExtensionHost {
     fn store(&self) -> &dyn Store {
         self.core.store.as_ref()

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use api_client::{ChangedObjects, ObjectReader};
 use api_machinery::Status;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::Value;
 
 use crate::registry::snapshot::Registry;
@@ -66,7 +66,7 @@ fn key(namespace: &str, name: &str) -> String {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl ObjectReader for CacheReader {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.cache(group, plural)?

@@ -8,8 +8,8 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -225,7 +225,7 @@ fn expire_later(
     });
 }
 
-#[async_trait]
+#[dyn_async]
 impl Store for MemoryStore {
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
         let inner = self.inner.lock();
@@ -342,7 +342,7 @@ struct MemoryWatch {
     next: Revision,
 }
 
-#[async_trait]
+#[dyn_async]
 impl StoreWatch for MemoryWatch {
     async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         loop {

@@ -6,8 +6,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/interfaces.go`.
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use tokio::sync::watch;
 
 /// A point in the store's history. Grows by one with every transaction that changes something; never goes back.
@@ -131,7 +131,7 @@ pub struct WatchBatch {
 }
 
 /// A running watch.
-#[async_trait]
+#[dyn_async]
 pub trait StoreWatch: Send {
     /// Waits for the watch's next batch of events, and returns it.
     async fn next(&mut self) -> Result<WatchBatch, StoreError>;
@@ -168,7 +168,7 @@ pub enum StoreError {
 }
 
 /// The datastore.
-#[async_trait]
+#[dyn_async]
 pub trait Store: Send + Sync + 'static {
     /// Reads one key linearizably. Returns its entry if it exists, and the store's revision.
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError>;

@@ -7,11 +7,11 @@ use admission::Admission;
 use api_client::{Call, ObjectReader, User, Verb};
 use api_machinery::Status;
 use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
-use async_trait::async_trait;
 use auth::{
     Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
 };
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use http::HeaderMap;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 
 struct Everyone;
 
-#[async_trait]
+#[dyn_async]
 impl Authenticator for Everyone {
     async fn authenticate(
         &self,
@@ -40,7 +40,7 @@ impl Authorizer for Everyone {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Impersonation for Everyone {
     async fn impersonate(
         &self,

@@ -6,7 +6,7 @@
 mod constrained;
 
 use api_machinery::{Status, dns_label_errors, dns_subdomain_errors};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use http::HeaderMap;
 
 use super::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, add_group, peer};
@@ -144,7 +144,7 @@ fn questions<'a>(wanted: &'a UserInfo, names: Names<'a>) -> Vec<AccessQuery<'a>>
     questions
 }
 
-#[async_trait]
+#[dyn_async]
 impl Impersonation for Authorization {
     async fn impersonate(
         &self,

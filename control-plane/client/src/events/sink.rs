@@ -1,8 +1,8 @@
 //! Writes events through the in-process client, and counts those that are lost.
 
 use api_machinery::Status;
-use async_trait::async_trait;
 use component_metrics::{Component::ApiServer, CounterVec};
+use dyn_async::dyn_async;
 use event_recorder::{DROP_REASONS, Sink, WriteError};
 use k8s_openapi::api::core::v1::Event;
 use serde_json::Value;
@@ -33,7 +33,7 @@ fn failed(status: Status) -> WriteError {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Sink for ClientSink {
     async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError> {
         let created = self.0.post::<Event>(Some(namespace), "", "", event);

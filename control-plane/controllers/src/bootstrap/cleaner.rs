@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey, is_conflict, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Secret;
 
 use super::{Expiry, TOKEN_TYPE, expiry, is_token};
@@ -32,7 +32,7 @@ struct Cleaner {
     secrets: Informer<Secret>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Cleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(secret) = self.secrets.get(key).filter(|secret| is_token(secret)) else {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_client::{Informer, ObjectKey};
-use async_trait::async_trait;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::jiff::Timestamp;
 
@@ -52,7 +52,7 @@ struct Signer {
     config_maps: Informer<ConfigMap>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Signer {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(map) = self.config_maps.get(key) else {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_client::{Change, Client, EventType, Informer, ObjectKey, User};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::try_join;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
@@ -111,7 +111,7 @@ struct Approval {
     queue: Queue,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Approval {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(request) = self.requests.get(key) else {

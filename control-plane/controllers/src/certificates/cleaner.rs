@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -33,7 +33,7 @@ struct CsrCleaner {
     requests: Informer<CertificateSigningRequest>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for CsrCleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(request) = self.requests.get(key) else {

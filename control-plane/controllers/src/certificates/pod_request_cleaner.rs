@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use k8s_openapi::jiff::SignedDuration;
 
@@ -31,7 +31,7 @@ struct Cleaner {
     requests: Informer<PodCertificateRequest>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Cleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(request) = self

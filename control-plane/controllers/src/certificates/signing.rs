@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Informer, ObjectKey};
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dyn_async::dyn_async;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
@@ -53,7 +53,7 @@ struct Signing {
     requests: Informer<CertificateSigningRequest>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Signing {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(request) = self.requests.get(key) else {

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use sha2::{Digest, Sha256};
 
@@ -51,7 +51,7 @@ struct Publisher {
     bundles: Informer<ClusterTrustBundle>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Publisher {
     async fn reconcile(&self, _: &ObjectKey) -> Outcome {
         let (client, pem) = (&self.context.client, &self.context.options.root_ca_pem);

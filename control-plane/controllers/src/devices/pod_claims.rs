@@ -11,7 +11,7 @@ use api_client::devices::{
     owning_pod, pod_claims, reserve_for,
 };
 use api_client::{Change, EventType, Informer, ObjectKey, Patch};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -91,7 +91,7 @@ struct PodClaims {
     created: Arc<Created>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for PodClaims {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(pod) = self.pods.get(key).filter(|pod| is_active(pod)) else {

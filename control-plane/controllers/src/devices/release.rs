@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_client::devices::{FINALIZER, allocation, consumers, owning_pod};
 use api_client::{Change, DeleteOptions, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
 
@@ -56,7 +56,7 @@ struct Release {
     claims: Informer<ResourceClaim>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Release {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(claim) = self.claims.get(key) else {

@@ -14,7 +14,7 @@ use api_client::devices::{
     allocated_devices, allocation, claim_names, consumers, is_reserved_for, tolerates,
 };
 use api_client::{Change, EventType, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{
     Device, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
@@ -127,7 +127,7 @@ enum Eviction {
     Done,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for DeviceTaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         if key.namespace.is_empty() {

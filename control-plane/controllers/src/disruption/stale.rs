@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, Informer, ObjectKey, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -56,7 +56,7 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
     ))
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for StaleDisruptions {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let pod = self.pods.get(key);

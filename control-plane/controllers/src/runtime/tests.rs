@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api_client::{Call, RawEvent, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ fn pass(stage: &str) {
 /// A fake backend with one Node that changes every second.
 struct OneNode;
 
-#[async_trait]
+#[dyn_async]
 impl Backend for OneNode {
     async fn call(&self, _: Call) -> Result<Bytes, Status> {
         Ok(Bytes::new())
@@ -49,7 +49,7 @@ impl Backend for OneNode {
 
 struct Breakable;
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Breakable {
     async fn reconcile(&self, _: &ObjectKey) -> Outcome {
         pass("reconcile");

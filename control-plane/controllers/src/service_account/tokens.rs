@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, is_conflict, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use parking_lot::Mutex;
@@ -73,7 +73,7 @@ struct Tokens {
     deleted: Arc<DeletedSecrets>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Tokens {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let unlisted = self.unlist_deleted(key).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{DeleteOptions, Informer, ObjectKey, Patch, is_conflict, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use k8s_openapi::jiff::civil::Date;
 use k8s_openapi::jiff::tz::TimeZone;
@@ -48,7 +48,7 @@ struct UnusedTokens {
     pods: Informer<Pod>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for UnusedTokens {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let now = self.context.now();

@@ -11,7 +11,7 @@ use api_client::{
     Change, Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found,
 };
 use api_machinery::scan;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
 };
@@ -85,7 +85,7 @@ struct EndpointsController {
     trigger_times: TriggerTimes,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for EndpointsController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(service) = self.services.get(key) else {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_client::{EventRecorder, EventType, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -55,7 +55,7 @@ struct Mirroring {
     slices: ManagedSlices,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Mirroring {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(existing) = self.slices.of(key) else {

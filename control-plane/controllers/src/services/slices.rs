@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_client::{EventRecorder, EventType, Informer, ObjectKey, Summaries};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
@@ -60,7 +60,7 @@ struct EndpointSlices {
     metrics: SliceMetrics,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for EndpointSlices {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(service) = self.services.get(key) else {

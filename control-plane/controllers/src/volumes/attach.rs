@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use api_client::{Change, DeleteOptions, ObjectKey, Patch, is_already_exists, is_not_found};
-use async_trait::async_trait;
 use component_metrics::Component::ControllerManager;
 use component_metrics::CounterVec;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{
     VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
@@ -81,7 +81,7 @@ struct AttachDetach {
     is_informed: AtomicBool,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for AttachDetach {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let view = self.view(&key.name);

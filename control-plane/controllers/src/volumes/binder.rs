@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use api_client::storage::{self, BY_CLAIM};
 use api_client::{EventRecorder, EventType, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ struct Binder {
     locks: VolumeLocks,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Binder {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         if key.namespace.is_empty() {

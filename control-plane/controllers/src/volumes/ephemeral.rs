@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use api_client::storage::{BY_CLAIM, claim_keys, is_made_for};
 use api_client::{Change, EventType, Informer, ObjectKey, is_already_exists};
-use async_trait::async_trait;
 use component_metrics::Component::ControllerManager;
 use component_metrics::CounterVec;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -66,7 +66,7 @@ struct EphemeralVolumes {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for EphemeralVolumes {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(pod) = self.pods.get(key).filter(|pod| !pod.is_deleting()) else {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use api_client::storage;
 use api_client::{Change, EventRecorder, EventType, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{LOCAL_DRIVER, expansion};
@@ -44,7 +44,7 @@ struct Expander {
     volumes: Informer<PersistentVolume>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Expander {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(claim) = self

@@ -20,7 +20,7 @@ use api_client::storage::local::{HOSTNAME, node_of};
 use api_client::{
     Change, EventType, Informer, ObjectKey, Patch, is_already_exists, is_not_found, storage,
 };
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
@@ -83,7 +83,7 @@ struct Local {
     pods: Informer<Pod>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Local {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         if key.namespace().is_none() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api_client::storage::{BY_CLAIM, claim_keys, claim_names, is_made_for};
 use api_client::{Change, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use features::Gate;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -58,7 +58,7 @@ struct UnusedClaims {
     pods: Informer<Pod>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for UnusedClaims {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(claim) = self.claims.get(key) else {
@@ -78,7 +78,7 @@ struct StaleConditions {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for StaleConditions {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let claim = self.claims.get(key);

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use api_client::{Backend, Call, Informers, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
 use controllers::{AutoscalingOptions, Options, run_all};
+use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition,
@@ -23,7 +23,7 @@ use crate::{selector, template};
 /// An API server backend that also serves the APIs of a metrics adapter.
 struct WithMetrics(Arc<dyn Backend>);
 
-#[async_trait]
+#[dyn_async]
 impl Backend for WithMetrics {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let value = |value: &str| json!({"timestamp": "2026-01-01T00:00:00Z", "value": value});

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use api_client::{Backend, Call, Client, Informers, User, Verb, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
 use controllers::{Options, run_all};
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, ResourceQuota, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -65,7 +65,7 @@ impl Faulty {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Backend for Faulty {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let Some((reason, code)) = (self.rejection)(&call) else {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use api_client::{Backend, Call, Client, Informers, Patch, RawEvent, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
 use controllers::{NodeLifecycleOptions, Options, run_all};
+use dyn_async::dyn_async;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -27,7 +27,7 @@ const RENEWALS: usize = 3;
 /// direct reads of that Lease, and then dies.
 struct Lagging(Client, AtomicUsize);
 
-#[async_trait]
+#[dyn_async]
 impl Backend for Lagging {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         if call.path.contains("/leases") {

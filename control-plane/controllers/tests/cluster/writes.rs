@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use api_client::{Backend, Call, Verb, WatchStream};
 use api_machinery::Status;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use features::{Features, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
@@ -150,7 +150,7 @@ fn describe(call: &Call) -> Option<String> {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Backend for Recorded {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         self.writes.lock().extend(describe(&call));

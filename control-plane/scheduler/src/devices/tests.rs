@@ -86,7 +86,7 @@ impl Store {
 #[derive(Default)]
 struct Api(Mutex<Store>);
 
-#[async_trait::async_trait]
+#[dyn_async::dyn_async]
 impl Backend for Api {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let answer = self.0.lock().call(&call)?;

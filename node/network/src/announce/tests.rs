@@ -22,7 +22,7 @@ static WARNINGS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::
 
 struct Warnings;
 
-#[async_trait::async_trait]
+#[dyn_async::dyn_async]
 impl crate::NodeAgent for Warnings {
     async fn update_pod_cidr(
         &self,

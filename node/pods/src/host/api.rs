@@ -1,6 +1,6 @@
 //! Implements the pod workers' `Api` interface with the agent's API client.
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
@@ -17,7 +17,7 @@ pub struct ApiClient {
     pub node_name: String,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Api for ApiClient {
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>> {
         let config =

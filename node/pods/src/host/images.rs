@@ -1,6 +1,6 @@
 //! Pulls the images that a container needs: the image that it runs, and the images that it mounts as volumes.
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use features::KubernetesVersion;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
@@ -20,7 +20,7 @@ use crate::kuberuntime::mounts::Images;
 /// The delay after the first failed image pull; later failures follow the backoff.
 const PULL_RETRY: SignedDuration = SignedDuration::from_secs(2);
 
-#[async_trait]
+#[dyn_async]
 impl ServiceAccounts for HostLauncher {
     async fn get(&self, namespace: &str, name: &str) -> Result<ServiceAccount, ApiError> {
         let accounts = kube::Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -62,7 +62,7 @@ pub struct HostLauncher {
     pub resources: Arc<HostResources>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Launcher for HostLauncher {
     async fn isolation(&self, pod: &Pod) -> Result<Isolation, SandboxError> {
         let hostname = resolv::kernel_hostname(pod, &self.config.cluster_domain);

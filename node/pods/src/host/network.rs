@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::SignedDuration;
 use node_core::spec;
@@ -20,7 +20,7 @@ pub struct HostNetwork {
     pub policy_gate: Arc<PolicyGate>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Network for HostNetwork {
     fn publish(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
         self.host_ports.declare(pod);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use node_core::requirements::PodResources;
 use node_resources::cgroups::{CgroupError, Cgroups};
@@ -15,7 +15,7 @@ pub struct HostResources {
     pub devices: Arc<Devices>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Resources for HostResources {
     async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError> {
         let outcome = self.cgroups.create_pod(pod).await;

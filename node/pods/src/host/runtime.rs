@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_cri::v1 as cri;
@@ -18,7 +18,7 @@ const LIST_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum number of container runtime events that are batched into one relisting of the containers.
 const MAX_EVENTS_PER_RELIST: usize = 256;
 
-#[async_trait]
+#[dyn_async]
 impl Runtime for Cri {
     fn lists_are_complete(&self) -> bool {
         self.gate().lists_are_complete()

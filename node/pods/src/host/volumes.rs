@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::fieldref::NodeFields;
 use node_core::objects::SourceCache;
@@ -24,7 +24,7 @@ pub struct HostVolumes {
     pub node_fields: NodeFields,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Volumes for HostVolumes {
     fn pod_dir(&self, uid: &str) -> PathBuf {
         self.volumes.pod_dir(uid)

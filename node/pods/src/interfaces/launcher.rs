@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::SignedDuration;
@@ -20,7 +20,7 @@ use crate::observed::{self, Sandbox};
 const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Prepares the runtime's requests for sandboxes and containers, and their files on the host.
-#[async_trait]
+#[dyn_async]
 pub trait Launcher: Send + Sync {
     /// Determines the pod's runtime handler and user namespace. This call may be cancelled.
     async fn isolation(&self, pod: &Pod) -> Result<Isolation, SandboxError>;

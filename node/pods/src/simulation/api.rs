@@ -1,6 +1,6 @@
 //! A fake API server for the simulation. It holds the node's pods, and can delay watch events and simulate outages.
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::DeepMerge;
@@ -79,7 +79,7 @@ impl World {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Api for World {
     fn watch_pods(&self) -> BoxStream<'static, Event<Pod>> {
         let (sender, events) = futures::channel::mpsc::unbounded();

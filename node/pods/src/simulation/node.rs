@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use node_core::requirements::{PodResources, amounts};
@@ -51,7 +51,7 @@ impl World {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Volumes for World {
     fn pod_dir(&self, uid: &str) -> PathBuf {
         self.directory.join("pods").join(uid)
@@ -109,7 +109,7 @@ impl Volumes for World {
     async fn unstaged(&self) {}
 }
 
-#[async_trait]
+#[dyn_async]
 impl Resources for World {
     async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError> {
         self.hold(pod, "cgroup");
@@ -148,7 +148,7 @@ impl Resources for World {
     fn add_device_health(&self, _: &Pod, _: &mut PodStatus) {}
 }
 
-#[async_trait]
+#[dyn_async]
 impl Network for World {
     fn publish(&self, pod: &Pod, _: Option<&Sandbox>) {
         self.hold(pod, "address");
@@ -163,7 +163,7 @@ impl Network for World {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Launcher for World {
     async fn isolation(&self, _: &Pod) -> Result<Isolation, SandboxError> {
         Ok(Isolation::default())

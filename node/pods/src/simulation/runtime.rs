@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_cri::v1::{self as cri, ContainerState, PodSandboxState};
@@ -83,7 +83,7 @@ impl State {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Runtime for World {
     fn lists_are_complete(&self) -> bool {
         true

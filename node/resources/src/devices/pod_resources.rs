@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_core::pod_set::PodSet;
 use node_core::{metrics, spec};
@@ -118,7 +117,7 @@ impl Lister {
     }
 }
 
-#[async_trait]
+#[tonic::async_trait]
 impl PodResourcesLister for Lister {
     async fn list(
         &self,

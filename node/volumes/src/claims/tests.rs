@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::path::Path;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use kube::client::Body;
 use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
@@ -38,7 +38,7 @@ fn call(name: &str, volume: &VolumeUse) -> String {
     words.join(" ")
 }
 
-#[async_trait]
+#[dyn_async]
 impl Driver for Fake {
     async fn info(&self) -> Result<NodeInfo> {
         Ok(NodeInfo::default())

@@ -7,7 +7,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use node_core::metrics;
 use node_runtime::plugin_manager::socket;
 use node_runtime::plugin_manager::socket::connect;
@@ -75,7 +75,7 @@ impl Plugin {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Driver for Plugin {
     async fn info(&self) -> Result<NodeInfo> {
         let request = pb::NodeGetInfoRequest {};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use kube::runtime::reflector::ObjectRef;
 use node_runtime::plugin_manager::{Handler, HandlerError, PluginInfo, Registered};
 use tokio::sync::Mutex;
@@ -50,7 +50,7 @@ impl Volumes {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Handler for Registry {
     fn plugin_type(&self) -> &'static str {
         "CSIPlugin"
@@ -100,7 +100,7 @@ impl Registry {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Registered for RegisteredDriver {
     /// Updates the volume limit in CSINode, as often as the CSIDriver asks (`nodeAllocatableUpdatePeriodSeconds`).
     async fn run(&self) {

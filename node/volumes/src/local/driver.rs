@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use node_core::mounts;
 use tonic::Status;
 
@@ -18,7 +18,7 @@ use crate::usage::{fs_usage, signed};
 /// The default mount option, with which reads cause no writes. Databases do not use access times.
 const DEFAULT_MOUNT_OPTIONS: &str = "noatime";
 
-#[async_trait]
+#[dyn_async]
 impl Driver for LocalVolumes {
     async fn info(&self) -> Result<NodeInfo> {
         let name = self.current.name.clone();

@@ -3,8 +3,8 @@
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
 use control_plane::LivingMasters;
+use dyn_async::dyn_async;
 use features::KubernetesVersion;
 use http::Method;
 use jiff::Timestamp;
@@ -62,7 +62,7 @@ pub struct Api {
     pub living: LivingMasters,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for Api {
     fn path(&self) -> &'static str {
         PATH

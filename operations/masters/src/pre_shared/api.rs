@@ -7,7 +7,7 @@ use std::time::Duration;
 use api_client::Client;
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use pki::Pki;
@@ -65,7 +65,7 @@ pub struct Api {
 /// Verifies, one at a time, the proofs that joining machines know a pre-shared token, and creates join tokens for those machines.
 pub struct Issuer(Mutex<mpsc::Receiver<Attempt>>);
 
-#[async_trait]
+#[dyn_async]
 impl Extension for Api {
     fn path(&self) -> &'static str {
         PATH

@@ -3,8 +3,8 @@
 
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
-use async_trait::async_trait;
 use cluster_settings::ClusterSettings;
+use dyn_async::dyn_async;
 use http::Method;
 use jiff::Timestamp;
 use raft_store::Store;
@@ -34,7 +34,7 @@ pub struct Api {
     pub interface: Option<String>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Extension for Api {
     fn path(&self) -> &'static str {
         PATH

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api_client::fake::Objects;
 use api_machinery::StrictError;
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use serde_json::json;
 
 use super::*;
@@ -28,7 +28,7 @@ fn scaler(version: &'static str) -> ResourceMapping {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl ObjectInterfaces for TwoVersions {
     fn equivalents(&self, group: &str, _: &str, _: &str) -> Vec<ResourceMapping> {
         match group {

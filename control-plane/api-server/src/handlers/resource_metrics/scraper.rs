@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::{Status, parse_response};
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -29,7 +29,7 @@ const CONCURRENT_SCRAPES: usize = 64;
 const IDLE_TTL: Duration = Duration::from_secs(300);
 
 /// Fetches the stats summary of a node's agent.
-#[async_trait]
+#[dyn_async]
 pub(crate) trait Source: Send + Sync + 'static {
     async fn summary(&self, node: &str) -> Result<Bytes, Status>;
 }
@@ -162,7 +162,7 @@ mod tests {
     #[derive(Default)]
     struct Nodes(AtomicUsize);
 
-    #[async_trait]
+    #[dyn_async]
     impl Source for Nodes {
         async fn summary(&self, node: &str) -> Result<Bytes, Status> {
             self.0.fetch_add(1, Ordering::Relaxed);

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use api_machinery::Status;
-use async_trait::async_trait;
 use auth::{Authentication, Authorization};
+use dyn_async::dyn_async;
 use futures::FutureExt;
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ pub(crate) fn review_resources(
     RESOURCES.into_iter().map(resource).collect()
 }
 
-#[async_trait]
+#[dyn_async]
 impl VirtualResource for ReviewResource {
     fn resource(&self) -> (&'static str, &'static str) {
         (self.group, self.plural)

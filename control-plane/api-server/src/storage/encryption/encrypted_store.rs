@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use bytes::Bytes;
+use dyn_async::dyn_async;
 use tokio::sync::watch;
 
 use super::key_ring::KeyRing;
@@ -245,7 +245,7 @@ async fn put_ring(
     Ok(store.txn(txn).await?.succeeded)
 }
 
-#[async_trait]
+#[dyn_async]
 impl Store for EncryptedStore {
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
         let (mut entry, revision) = self.inner().get(key).await?;
@@ -333,7 +333,7 @@ struct DecryptedWatch {
     has_previous: bool,
 }
 
-#[async_trait]
+#[dyn_async]
 impl StoreWatch for DecryptedWatch {
     async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         let mut batch = self.watch.next().await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_client::storage::local::CAPACITY;
 use api_client::{Client, DeleteOptions, Informer, ObjectKey, is_already_exists, is_not_found};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
@@ -68,7 +68,7 @@ struct Capacity {
     orphaned: Orphaned,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Capacity {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let node = self.nodes.get(key);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, Informer, Kind, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
@@ -72,7 +72,7 @@ struct AttributesClasses {
     volumes: Informer<PersistentVolume>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for AttributesClasses {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(class) = self.classes.get(key) else {

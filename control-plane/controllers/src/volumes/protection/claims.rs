@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_client::storage::{BY_CLAIM, claim_keys, claim_names, is_made_for};
 use api_client::{Change, Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
@@ -74,7 +74,7 @@ struct Claims {
     pods: Informer<Pod>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Claims {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let client = &self.context.client;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api_client::storage::volume_phase;
 use api_client::{Informer, ObjectKey};
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::{is_unsettled, settle, watch};
@@ -25,7 +25,7 @@ struct Volumes {
     volumes: Informer<PersistentVolume>,
 }
 
-#[async_trait]
+#[dyn_async]
 impl Controller for Volumes {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         match self.volumes.get(key) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::ResourceHealth;
 use node_runtime::plugin_manager::{Handler, HandlerError, PluginInfo, Registered};
 use node_volumes::KubeletDir;
@@ -88,7 +88,7 @@ impl Dra {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Handler for Registry {
     fn plugin_type(&self) -> &'static str {
         "DRAPlugin"
@@ -119,7 +119,7 @@ impl Handler for Registry {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Registered for Instance {
     async fn run(&self) {
         self.driver.monitor().await;

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 
-use async_trait::async_trait;
 use kube::client::Body;
 use node_runtime::plugin_manager::{PluginInfo, socket};
 use node_volumes::KubeletDir;
@@ -46,7 +45,7 @@ impl Fake {
     }
 }
 
-#[async_trait]
+#[tonic::async_trait]
 impl DraPlugin for Fake {
     async fn node_prepare_resources(
         &self,

@@ -6,8 +6,8 @@
 use std::path::{Component, Path};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use corev1_helpers::is_extended_resource_name;
+use dyn_async::dyn_async;
 use node_core::metrics;
 use node_runtime::cri::describe;
 use node_runtime::plugin_manager;
@@ -108,7 +108,7 @@ impl Registry {
     }
 }
 
-#[async_trait]
+#[tonic::async_trait]
 impl Registration for Registry {
     async fn register(
         &self,
@@ -124,7 +124,7 @@ impl Registration for Registry {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Handler for Registry {
     fn plugin_type(&self) -> &'static str {
         "DevicePlugin"
@@ -153,7 +153,7 @@ impl Plugin {
     }
 }
 
-#[async_trait]
+#[dyn_async]
 impl Registered for Plugin {
     async fn run(&self) {
         let error = self.watch().await.err().map(|status| describe(&status));

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use futures::stream::{self, BoxStream, StreamExt};
 use node_runtime::plugin_manager::socket;
 use node_volumes::KubeletDir;
@@ -26,7 +25,7 @@ struct Fake {
     allocations: Arc<AtomicUsize>,
 }
 
-#[async_trait]
+#[tonic::async_trait]
 impl DevicePlugin for Fake {
     type ListAndWatchStream = BoxStream<'static, Result<pb::ListAndWatchResponse, Status>>;
 

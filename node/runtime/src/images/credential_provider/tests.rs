@@ -1,6 +1,6 @@
 //! Tests of image credential providers, with a shell script as the provider.
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 
 use super::*;
@@ -9,7 +9,7 @@ use super::*;
 /// made from the pod's name and the audience.
 struct Accounts;
 
-#[async_trait]
+#[dyn_async]
 impl ServiceAccounts for Accounts {
     async fn get(&self, _: &str, name: &str) -> Result<ServiceAccount, ApiError> {
         let annotations = (name != "plain").then(|| json!({"role": "r", "unlisted": "u"}));

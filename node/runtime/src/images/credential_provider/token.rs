@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
+use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use node_core::spec;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use super::ProviderError;
 pub type ApiError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Access to the API for reading service accounts and requesting their tokens.
-#[async_trait]
+#[dyn_async]
 pub trait ServiceAccounts: Sync {
     async fn get(&self, namespace: &str, name: &str) -> Result<ServiceAccount, ApiError>;
     /// Returns a token of the pod's service account that is bound to the pod.
