@@ -5,7 +5,6 @@ if [ "$ARCH" != "$(uname -m)" ]; then
     tools+=("g++-${ARCH/_/-}-linux-gnu" qemu-user)
     runner=("qemu-$ARCH" -L "/usr/$ARCH-linux-gnu")
     export "CARGO_TARGET_${ARCH^^}_UNKNOWN_LINUX_GNU_LINKER=$ARCH-linux-gnu-gcc"
-    export BINDGEN_EXTRA_CLANG_ARGS="-I/usr/$ARCH-linux-gnu/include"
     [ -n "${BINARY:-}" ] || [ -d "$(${RUSTC:-rustc} --print target-libdir --target "$triple")" ] || rustup target add "$triple"
 fi
 if ! dpkg --status "${tools[@]}" >/dev/null 2>&1; then

@@ -9,12 +9,9 @@ need() { # need PACKAGE TEST...
     "$@" >/dev/null 2>&1 || missing+=("$package")
 }
 has() { command -v "$1" || test -x "/usr/sbin/$1" || test -x "/sbin/$1"; }
-# The development link: libclang-cpp, which many machines have, is another library.
-libclang() { compgen -G '/usr/lib/llvm-*/lib/libclang.so' || compgen -G '/usr/lib*/libclang.so'; }
 
 need build-essential has c++
 need pkg-config has pkg-config
-need libclang-dev libclang
 need protobuf-compiler has protoc
 need containerd has containerd
 need runc has runc

@@ -4,19 +4,12 @@ use std::env;
 use std::process::Command;
 
 /// For each required tool: its name, a shell command that succeeds if it is installed, and its packages on Debian and on Fedora.
-const TOOLS: [[&str; 4]; 3] = [
+const TOOLS: [[&str; 4]; 2] = [
     [
         "a C++20 compiler",
         "echo '#include <span>' | ${CXX:-c++} -std=c++20 -x c++ -E -",
         "g++",
         "gcc-c++",
-    ],
-    [
-        "libclang",
-        r#"ls ${LIBCLANG_PATH:-$(llvm-config --libdir) /usr/lib* /usr/lib*/*-linux-* /usr/lib*/llvm*/lib* /usr/local/lib*} |
-           grep -E 'libclang(-[0-9.]+)?\.so'"#,
-        "libclang-dev",
-        "clang-devel",
     ],
     [
         "protoc",
