@@ -16,6 +16,9 @@ echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"
 scripts/build-planted-bugs.sh
 wait $setup
+PATH=$PATH:$TOOLS/older-kubectl/bin
+# sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
+ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard
 # Three slots for each core: whole-system tests mostly wait. .config/nextest.toml says how many slots a test takes.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
 status=0
