@@ -15,6 +15,8 @@ use crate::{is_unavailable, master_client, reconnect};
 /// The timeout of the connection for `cluster-info`. It is shorter than that of the request, so that the error can name each address of
 /// the master.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout of the request for `cluster-info`. A master without a quorum takes up to 13 s to respond that it is unavailable.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a certificate cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -120,15 +122,17 @@ async fn advertised_cas(
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     let client = master_client(&config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
-    let info = api::with_heartbeat_timeout(api.get("cluster-info"))
+    let unreachable = |message: String| EnrollError::Unreachable {
+        server: server.to_owned(),
+        message,
+    };
+    let info = tokio::time::timeout(REQUEST_TIMEOUT, api.get("cluster-info"))
         .await
+        .map_err(|_| unreachable(format!("no response within {}s", REQUEST_TIMEOUT.as_secs())))?
         .map_err(|e| match e {
             error if is_unavailable(&error) => EnrollError::MasterUnavailable(api::message(&error)),
             kube::Error::Api(status) => unusable(status.message.clone()),
-            other => EnrollError::Unreachable {
-                server: server.to_owned(),
-                message: api::message(&other),
-            },
+            other => unreachable(api::message(&other)),
         })?;
     let text = info.data.unwrap_or_default().remove("kubeconfig");
     let text = text.ok_or_else(|| unusable("cluster-info holds no kubeconfig".to_owned()))?;

@@ -25,6 +25,8 @@ const MAX_RETRY: Duration = Duration::from_secs(8);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The read timeout of a join request. It exceeds the minute after which a master ends a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often a join request is repeated after it got no response, as when the master dies. The name may lead to another master then.
+const LOST_RETRIES: u32 = 2;
 
 /// The role in which a machine joins.
 pub struct Role {
@@ -131,6 +133,7 @@ async fn ask_with<T: DeserializeOwned>(
     let client = client.build()?;
     let body = serde_json::to_vec(request)?;
     let (mut delay, deadline) = (FIRST_RETRY, Instant::now() + UNAVAILABLE_TIMEOUT);
+    let mut lost = 0;
     loop {
         match ask_once(&client, role, body.clone()).await {
             Err(kube::Error::Api(status))
@@ -145,6 +148,10 @@ async fn ask_with<T: DeserializeOwned>(
                 );
                 tokio::time::sleep(delay).await;
                 delay = MAX_RETRY.min(2 * delay);
+            }
+            Err(error) if !matches!(error, kube::Error::Api(_)) && lost < LOST_RETRIES => {
+                lost += 1;
+                tokio::time::sleep(FIRST_RETRY).await;
             }
             response => return Ok(response),
         }

@@ -18,7 +18,8 @@ use serde_json::json;
 
 use crate::Role;
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout of a request. It outlasts the 13 s that a master without a quorum may take to respond.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks that the cluster at `url` accepts the join token. If it does, returns the cluster's verdict on whether it would admit this
 /// machine, which `applicant` describes.
@@ -31,8 +32,31 @@ pub async fn check(
     token: &str,
     applicant: Option<Applicant>,
 ) -> Result<Verdict, PreflightFailure> {
+    let attempt = || check_once(role, url, token, applicant.as_ref());
+    let outcome = attempt().await;
+    // The master may be cut off from the others. The client tries its address last from now on.
+    let is_unavailable = matches!(&outcome, Err(failure) if failure.fix == UNAVAILABLE_FIX);
+    if is_unavailable && has_several_addresses(url).await {
+        return attempt().await;
+    }
+    outcome
+}
+
+async fn has_several_addresses(url: &str) -> bool {
+    let uri = url.parse::<http::Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().to_owned();
+    let found = tokio::net::lookup_host((host, 0)).await;
+    found.is_ok_and(|addresses| addresses.count() > 1)
+}
+
+async fn check_once(
+    role: &Role,
+    url: &str,
+    token: &str,
+    applicant: Option<&Applicant>,
+) -> Result<Verdict, PreflightFailure> {
     if let Some(token) = role.pre_shared_token() {
-        return check_pre_shared(role, url, &token, applicant.as_ref()).await;
+        return check_pre_shared(role, url, &token, applicant).await;
     }
     match tokio::time::timeout(TIMEOUT, verify(role, url, token)).await {
         Ok(Ok(client)) => Ok(match applicant {

@@ -149,7 +149,7 @@ fn classified(error: kube::Error) -> ExchangeError {
         409 => ExchangeError::Wrong,
         410 => ExchangeError::NotSet,
         401 | 403 | 404 => ExchangeError::Unreachable(
-            "the master accepts no pre-shared token: it is still starting, or its version is older than 0.4".to_owned(),
+            "the server accepts no pre-shared token: it is not a master, is still starting, or is older than version 0.4".to_owned(),
         ),
         _ if is_unavailable => ExchangeError::Unavailable(status.message.clone()),
         _ => ExchangeError::Unreachable(status.message.clone()),

@@ -30,11 +30,19 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
     })?;
     second.kill()?;
     third.kill()?;
-    let flags = [format!("--server={url}"), PRE_SHARED.to_owned()];
-    let agent = Machine::start(network.host(14)?, "agent", "a1", &flags)?;
-    eventually("the agent's advice", WAIT_TIMEOUT, || {
-        contains(&std::fs::read_to_string(agent.log())?, ADVICE)
-    })?;
+    let mut agents = Vec::new();
+    for (last, name, token) in [
+        (14, "a1", PRE_SHARED.to_owned()),
+        (15, "a2", format!("--token={}", generated.trim())),
+    ] {
+        let flags = [format!("--server={url}"), token];
+        agents.push(Machine::start(network.host(last)?, "agent", name, &flags)?);
+    }
+    for agent in &agents {
+        eventually("the agent's advice", WAIT_TIMEOUT, || {
+            contains(&std::fs::read_to_string(agent.log())?, ADVICE)
+        })?;
+    }
 
     let station = Workstation::with_master(first.data_dir())?;
     let check = format!("check agent --data-dir new --server {url} --token");
