@@ -39,11 +39,12 @@ const MOVED: &[(&str, &str)] = &[
 
 /// Parses `--log-level`.
 pub fn parse_filter(args: &LogArgs) -> Result<EnvFilter> {
-    // openraft logs every step at `info`; name it in the filter to see that.
+    // openraft logs every step at `info`; name it in the filter to see that. Its module `management` logs the debug output of errors
+    // that it also returns.
     let quiet = if args.log_level.contains("openraft") {
         ""
     } else {
-        "openraft=error,"
+        "openraft=error,openraft::raft::api::management=off,"
     };
     // kube logs every failed request, which its caller reports, and every unverified read of `cluster-info`, which is then
     // checked against the hash of the CA. Its other warnings are debug output of errors that it also returns.
