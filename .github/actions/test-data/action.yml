@@ -14,7 +14,9 @@ runs:
     - if: steps.cache.outputs.cache-hit != 'true'
       shell: bash
       run: |
-        sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
+        # An older release may need packages that this version does not.
+        git show "${{ steps.release.outputs.commit }}:scripts/setup.sh" >"$RUNNER_TEMP/setup.sh"
+        sudo --preserve-env=HOME,PATH env "PATH=$PATH" bash "$RUNNER_TEMP/setup.sh"
         XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
     - shell: bash
       run: XEBEC_TEST_DATA=~/test-data scripts/fetch-test-data.sh
