@@ -277,7 +277,14 @@ impl Masters {
         } else {
             self.store.member_add(urls, false).await
         };
-        added.map(|(_, members)| members).map_err(status)
+        match added {
+            Ok((_, members)) => Ok(members),
+            // An earlier request of the same machine got no response, and has been committed meanwhile. The next one resumes that join.
+            Err(Error::PeerUrlExists) => Err(Status::service_unavailable(
+                "an earlier request has just added this member",
+            )),
+            Err(error) => Err(status(error)),
+        }
     }
 }
 
