@@ -58,18 +58,20 @@ fn rewrite(attributes: &mut Vec<Attribute>, signature: &mut Signature, body: Opt
     };
     let Some(body) = body else { return };
     let captures = capture_arguments(signature);
-    body.stmts = parse_quote! {
-        ::std::boxed::Box::pin(async move {
-            // An async block has no return type of its own, which `?` and coercions need. The first `return` gives it one.
-            if let ::std::option::Option::Some(output) = ::std::option::Option::None::<#output> {
-                return output;
-            }
-            #(#captures)*
-            let output: #output = #body;
-            #[allow(unreachable_code)]
-            output
-        })
+    let stmts = parse_quote! {
+        // An async block has no return type of its own, which `?` and coercions need. The first `return` gives it one.
+        if let ::std::option::Option::Some(output) = ::std::option::Option::None::<#output> {
+            return output;
+        }
+        #(#captures)*
+        let output: #output = #body;
+        #[allow(unreachable_code)]
+        output
     };
+    // With the method's own braces, the future's lines count in coverage reports.
+    let brace_token = body.brace_token;
+    let future = Block { brace_token, stmts };
+    body.stmts = parse_quote!(::std::boxed::Box::pin(async move #future));
 }
 
 /// Renames the arguments, and returns statements that move them into the future. Like an `async fn`, the future then owns unused ones too.
