@@ -15,7 +15,7 @@ use crate::{is_unavailable, master_client, reconnect};
 /// The timeout of the connection for `cluster-info`. It is shorter than that of the request, so that the error can name each address of
 /// the master.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// The timeout of the request for `cluster-info`. A master without a quorum takes up to 13 s to respond that it is unavailable.
+/// The timeout of the request for `cluster-info`. A master without a quorum may need 13 s to respond that it is unavailable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a certificate cannot be read.
