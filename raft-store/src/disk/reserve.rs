@@ -120,7 +120,13 @@ impl Reserve {
         };
         match shrink() {
             Ok(()) if by == Amount::NONE => {}
-            Ok(()) => tracing::info!(?by, ?left, "released reserved disk space"),
+            Ok(()) => tracing::info!(
+                by.bytes,
+                by.inodes,
+                left.bytes,
+                left.inodes,
+                "released reserved disk space"
+            ),
             Err(error) => tracing::warn!(%error, "failed to release reserved disk space"),
         }
     }
