@@ -132,7 +132,8 @@ async fn ask_with<T: DeserializeOwned>(
     };
     let client = client.build()?;
     let body = serde_json::to_vec(request)?;
-    let (mut delay, deadline) = (FIRST_RETRY, Instant::now() + UNAVAILABLE_TIMEOUT);
+    let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
+    let deadline = Instant::now() + UNAVAILABLE_TIMEOUT;
     let mut lost = 0;
     loop {
         match ask_once(&client, role, body.clone()).await {
@@ -146,8 +147,7 @@ async fn ask_with<T: DeserializeOwned>(
                     ),
                     UNAVAILABLE_FIX,
                 );
-                tokio::time::sleep(delay).await;
-                delay = MAX_RETRY.min(2 * delay);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
             Err(error) if !matches!(error, kube::Error::Api(_)) && lost < LOST_RETRIES => {
                 lost += 1;
