@@ -75,9 +75,7 @@ pub use openapi::{
     OpenApiParts, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index,
     write_openapi_v3,
 };
-pub use patch::{
-    JsonPatch, MAX_JSON_PATCH_OPERATIONS, PatchError, apply_merge_patch, parse_merge_patch,
-};
+pub use patch::{JsonPatch, MAX_JSON_PATCH_OPERATIONS, PatchError, apply_merge_patch};
 pub use pod_references::{
     MIRROR_ANNOTATION, is_mirror, pod_names, pod_references, volume_names_secret,
 };

@@ -99,23 +99,6 @@ impl JsonPatch {
     }
 }
 
-/// Parses a JSON merge patch document.
-///
-/// # Errors
-///
-/// Returns 400 for a document that is not a JSON object.
-pub fn parse_merge_patch(body: &[u8]) -> Result<Value, Status> {
-    match serde_json::from_slice(body) {
-        Ok(patch @ Value::Object(_)) => Ok(patch),
-        Ok(_) => Err(Status::bad_request(
-            "error decoding patch: json: cannot unmarshal into Go value of type map",
-        )),
-        Err(error) => Err(Status::bad_request(format!(
-            "error decoding patch: {error}"
-        ))),
-    }
-}
-
 /// Applies a merge patch: nulls delete, objects merge, everything else replaces. What the patch deletes or replaces is not copied, and the
 /// remaining members keep their order.
 pub fn apply_merge_patch(object: &Value, patch: &Value) -> Value {
@@ -176,7 +159,6 @@ mod tests {
             apply_merge_patch(&object, &json!({"a": {"b": null, "d": 2}, "c": [9]})),
             json!({"a": {"d": 2}, "c": [9]})
         );
-        assert_eq!(parse_merge_patch(b"[]").expect_err("no object").code, 400);
     }
 
     #[test]

@@ -34,9 +34,9 @@ pub(crate) fn parse(
 ) -> Result<(Value, Vec<StrictError>), Status> {
     match body_format(content_type)? {
         BodyFormat::Json => {
-            let parsed = parse_json(body).map_err(|e| unrecognized(expected.kind, &e.0, body))?;
+            let parsed = parse_json(body).map_err(|e| unreadable(expected.kind, &e.0, body))?;
             if let Some(error) = misstated(&parsed.value) {
-                return Err(unrecognized(expected.kind, &error, body));
+                return Err(unreadable(expected.kind, &error, body));
             }
             Ok((
                 parsed.value,
@@ -61,7 +61,13 @@ pub(crate) fn parse(
 
 /// Builds the 400 status for a body whose kind cannot be determined. `kind` is the expected kind, and `error` is the parse error in the
 /// wording of upstream's JSON decoder.
-fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
+fn unreadable(kind: &str, error: &str, body: &[u8]) -> Status {
+    let why = format!("couldn't get version/kind; json parse error: {error}");
+    unrecognized(kind, &why, body)
+}
+
+/// Builds the 400 status for a body that is not recognized as an object of the expected `kind`. The message quotes the body's start.
+fn unrecognized(kind: &str, why: &str, body: &[u8]) -> Status {
     const SUMMARY_BYTES: usize = 30;
     let start = &body[..body.len().min(SUMMARY_BYTES)];
     let mut summary = match body.first() {
@@ -73,8 +79,7 @@ fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
         summary.push_str(" ...");
     }
     Status::bad_request(format!(
-        "the object provided is unrecognized (must be of type {kind}): couldn't get version/kind; json parse error: \
-         {error} ({summary})"
+        "the object provided is unrecognized (must be of type {kind}): {why} ({summary})"
     ))
 }
 
@@ -114,6 +119,9 @@ pub(crate) fn object(
     };
     let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
     cx.recorder.decoded(&value);
+    if resource.kind.is_custom() {
+        require_stated_type(&value, &expected, body)?;
+    }
     check_resource_kind(resource, &mut value)?;
     let mut found = duplicates;
     let mut empty = Vec::new();
@@ -209,16 +217,46 @@ fn not_handled(expected: &Expected<'_>, why: &str) -> Status {
     ))
 }
 
-/// Checks an object of `resource` like [`check_kind`], except that a custom resource's wrong `kind` is left for validation to report.
+/// Rejects an apply configuration that repeats a YAML key, if `validation` is strict.
+pub(crate) fn check_repeated_keys(
+    validation: FieldValidation,
+    repeated: Option<&StrictError>,
+) -> Result<(), Status> {
+    match (validation, repeated) {
+        (FieldValidation::Strict, Some(error)) => Err(Status::bad_request(format!(
+            "error strict decoding YAML: {error}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a custom resource that states no `kind`, or not the `apiVersion` of the URL. Only built-in kinds take them from the URL.
+fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> Result<(), Status> {
+    let found = Expected {
+        api_version: value.api_version(),
+        kind: value.kind(),
+    };
+    if found.kind.is_empty() {
+        let shown = String::from_utf8_lossy(body);
+        let why = format!("Object 'Kind' is missing in '{shown}'");
+        return Err(unrecognized(expected.kind, &why, body));
+    }
+    if found.api_version != expected.api_version {
+        return Err(foreign(&found, expected));
+    }
+    Ok(())
+}
+
+/// Checks an object of `resource` like [`check_kind`], except that a custom resource's wrong `kind` or `apiVersion` is left for validation
+/// to report.
 pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Result<(), Status> {
-    let given = value.kind().to_owned();
-    let mut expected = Expected {
+    if resource.kind.is_custom() && !value.kind().is_empty() && !value.api_version().is_empty() {
+        return Ok(());
+    }
+    let expected = Expected {
         api_version: &resource.api_version,
         kind: &resource.kind.kind,
     };
-    if resource.kind.is_custom() && !given.is_empty() {
-        expected.kind = &given;
-    }
     check_kind(value, &expected)
 }
 
@@ -226,7 +264,7 @@ pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Res
 pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
     let Some(map) = value.as_object_mut() else {
         let why = misstated(value).unwrap_or_default();
-        return Err(unrecognized(expected.kind, &why, &[]));
+        return Err(unreadable(expected.kind, &why, &[]));
     };
     for (field, default) in [
         ("apiVersion", expected.api_version),

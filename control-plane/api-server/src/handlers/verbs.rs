@@ -34,7 +34,7 @@ use crate::registry::Resource;
 pub(crate) use apply::{MEDIA_TYPE as APPLY_MEDIA_TYPE, UnchangedApplies};
 pub(crate) use delete::delete_object;
 pub(crate) use get::latest;
-pub(crate) use patch::{WITHOUT_STRATEGIC, patch_object};
+pub(crate) use patch::{Patch, WITHOUT_STRATEGIC, patch_object};
 pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object};
 
 /// Runs the verb of a resource request.

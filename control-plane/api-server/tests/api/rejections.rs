@@ -1,5 +1,6 @@
 //! Tests the errors and the warnings with which invalid writes are rejected.
 
+use api_client::Verb;
 use serde_json::{Value, json};
 
 use super::custom::{CRDS, GADGETS, define, gadget, gadgets};
@@ -107,6 +108,86 @@ async fn a_patch_cannot_remove_or_change_the_type_of_a_custom_resource() {
         message.ends_with(r#"kind: Invalid value: "Other": must be Gadget"#),
         "{message}"
     );
+}
+
+#[tokio::test]
+async fn a_patch_of_the_api_version_of_a_custom_resource_is_invalid_and_through_status_is_ignored()
+{
+    let server = server_with_a_red_gadget().await;
+    let path = format!("{GADGETS}/g");
+    let patch = json!({"apiVersion": "example.com/v1beta1"});
+    let (code, message) = refused(server.merge(&path, &patch).await);
+    let why = r#"apiVersion: Invalid value: "example.com/v1beta1": must be example.com/v1"#;
+    assert!(code == 422 && message.ends_with(why), "{code} {message}");
+    let patched = server.merge(&format!("{path}/status"), &patch).await;
+    assert_eq!(patched.expect("patched")["apiVersion"], "example.com/v1");
+}
+
+#[tokio::test]
+async fn a_created_or_replaced_custom_resource_must_state_its_kind_and_api_version() {
+    let server = server_with_a_red_gadget().await;
+    let path = format!("{GADGETS}/g");
+    let stored = server.get(&path).await.expect("a gadget");
+    for (field, why) in [
+        (
+            "kind",
+            "(must be of type Gadget): Object 'Kind' is missing in '{",
+        ),
+        (
+            "apiVersion",
+            "the API version in the data () does not match",
+        ),
+    ] {
+        let mut object = stored.clone();
+        object.as_object_mut().expect("an object").remove(field);
+        for outcome in [
+            server.post(GADGETS, &object).await,
+            server.put(&path, &object).await,
+            server.put(&format!("{path}/status"), &object).await,
+        ] {
+            let (code, message) = refused(outcome);
+            assert!(code == 400 && message.contains(why), "{code} {message}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn writes_of_a_scale_follow_the_field_validation_parameter() {
+    let server = server_with_a_red_gadget().await;
+    let path = format!("{GADGETS}/g/scale?fieldManager=m&fieldValidation");
+    let unknown = r#"{"spec": {"replicas": 2, "extra": 1}}"#;
+    let operations = r#"[{"op": "add", "path": "/spec/extra", "value": 1}]"#;
+    let twice = r#"{"spec": {"replicas": 1, "replicas": 2}}"#;
+    let config = "apiVersion: autoscaling/v1\nkind: Scale\nmetadata:\n  name: g\nspec:\n  replicas: 1\n  replicas: 2\n";
+    for (verb, media, body, expected, why) in [
+        (Verb::Patch, MERGE, unknown, 422, "unknown field"),
+        (Verb::Patch, MERGE, twice, 422, "duplicate field"),
+        (
+            Verb::Patch,
+            "application/json-patch+json",
+            operations,
+            422,
+            "unknown field",
+        ),
+        (Verb::Patch, APPLY, config, 400, "already set in map"),
+        (Verb::Put, JSON, unknown, 400, "unknown field"),
+    ] {
+        let strict = format!("{path}=Strict");
+        let (code, message) = refused(server.raw(verb, &strict, media, body.into()).await);
+        assert!(
+            code == expected && message.contains(why),
+            "{code} {message}"
+        );
+    }
+    for (validation, warns) in [("Warn", true), ("Ignore", false)] {
+        let length = unknown.len();
+        let request = format!(
+            "PATCH {path}={validation} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {MERGE}\r\nContent-Length: {length}\r\n\r\n{unknown}"
+        );
+        let (head, _) = server.http(&request).await;
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+        assert_eq!(head.contains("spec.extra"), warns, "{head}");
+    }
 }
 
 #[tokio::test]

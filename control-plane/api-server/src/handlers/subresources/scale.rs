@@ -3,7 +3,8 @@
 
 use api_machinery::{
     FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status,
-    TypeId, apply, apply_merge_patch, parse_merge_patch, scale_columns, update_managed_fields,
+    StrictError, TypeId, apply, apply_merge_patch, scale_columns, strict_decoding_message,
+    update_managed_fields,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -11,9 +12,10 @@ use serde_json::{Value, json};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::negotiation::media_type;
-use crate::endpoints::{Context, Response, render, table};
+use crate::endpoints::options::FieldValidation;
+use crate::endpoints::{Context, Response, decoding, render, table};
 use crate::handlers::preconditions::{self, Field};
-use crate::handlers::verbs::{Body, UpdatePath};
+use crate::handlers::verbs::{Body, Patch, UpdatePath};
 use crate::handlers::{Core, field_manager, verbs, virtual_resources};
 use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
@@ -38,9 +40,14 @@ pub(super) async fn run(
         let object = verbs::latest(core, cx, resource).await?;
         return response(cx, scale_of(resource, &resource.parse(&object))?);
     }
-    let dry_run = cx.query.dry_run("UpdateOptions")?;
+    let options = match cx.info.verb {
+        "patch" => "PatchOptions",
+        _ => "UpdateOptions",
+    };
+    let dry_run = cx.query.dry_run(options)?;
+    let validation = cx.query.field_validation(options)?;
     let body = body.read().await?;
-    let wanted = ScaleUpdate::parse(cx, resource, &body)?;
+    let wanted = ScaleUpdate::parse(cx, resource, validation, &body)?;
     // Ownership is tracked on the Scale, so every write brings its own `managedFields`, as an apply does.
     let write = |current: &Value, _: &Conversions| wanted.write(cx, resource, current);
     let change = verbs::Change::Apply(&write);
@@ -56,29 +63,70 @@ fn response(cx: &Context, scale: Value) -> Result<Response, Status> {
 
 enum ScaleUpdate {
     Scale(Value),
-    Patch(Value),
-    JsonPatch(api_machinery::JsonPatch),
+    Patch(ScalePatch),
     Apply(Value),
 }
 
+/// A patch of a Scale, other than a server-side apply.
+struct ScalePatch {
+    patch: Patch,
+    /// The fields that the patch states more than once.
+    duplicates: Vec<StrictError>,
+    validation: FieldValidation,
+}
+
+impl ScalePatch {
+    /// Returns the patched Scale, after checking its types and its unknown and duplicate fields.
+    fn apply(&self, cx: &Context, live: &Value) -> Result<Value, Status> {
+        let patched = match &self.patch {
+            Patch::Json(patch) => patch.apply(live)?,
+            Patch::Merge(patch) | Patch::Strategic(patch) => apply_merge_patch(live, patch),
+        };
+        let mut scale = patched.clone();
+        // A patch may have put anything anywhere: a text must not count as no replicas.
+        let unknown = virtual_resources::typed(&EXPECTED, &mut scale)
+            .map_err(|status| self.patch.invalid(&patched, &status.message))?;
+        let found: Vec<StrictError> = self.duplicates.iter().cloned().chain(unknown).collect();
+        if self.validation == FieldValidation::Strict && !found.is_empty() {
+            return Err(self
+                .patch
+                .invalid(&patched, &strict_decoding_message(&found)));
+        }
+        decoding::report(cx, self.validation, &found, &EXPECTED)?;
+        Ok(scale)
+    }
+}
+
 impl ScaleUpdate {
-    fn parse(cx: &Context, resource: &Resource, body: &[u8]) -> Result<Self, Status> {
+    fn parse(
+        cx: &Context,
+        resource: &Resource,
+        validation: FieldValidation,
+        body: &[u8],
+    ) -> Result<Self, Status> {
         if cx.info.verb != "patch" {
             let scale = virtual_resources::body_of(cx, &EXPECTED, body)?;
             return Ok(Self::Scale(scale));
         }
         match media_type(cx.content_type()) {
-            "application/json-patch+json" => {
-                Ok(Self::JsonPatch(api_machinery::JsonPatch::parse(body)?))
-            }
             "application/strategic-merge-patch+json" if resource.kind.is_custom() => {
                 Err(Status::unsupported_media_type(&verbs::WITHOUT_STRATEGIC))
             }
-            verbs::APPLY_MEDIA_TYPE => match crate::endpoints::yaml::parse(body) {
-                Ok((config, _)) => Ok(Self::Apply(config)),
-                Err(error) => Err(Status::bad_request(format!("error decoding YAML: {error}"))),
-            },
-            _ => Ok(Self::Patch(parse_merge_patch(body)?)),
+            verbs::APPLY_MEDIA_TYPE => {
+                let (config, repeated) = crate::endpoints::yaml::parse(body)
+                    .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
+                decoding::check_repeated_keys(validation, repeated.as_ref())?;
+                decoding::report(cx, validation, repeated.as_slice(), &EXPECTED)?;
+                Ok(Self::Apply(config))
+            }
+            other => {
+                let (patch, duplicates) = Patch::parse(other, body)?;
+                Ok(Self::Patch(ScalePatch {
+                    patch,
+                    duplicates,
+                    validation,
+                }))
+            }
         }
     }
 
@@ -125,19 +173,19 @@ impl ScaleUpdate {
                 preconditions::check_stored(resource, scale, current, Field::Uid)?;
                 scale.clone()
             }
-            Self::Patch(patch) => apply_merge_patch(&live, patch),
-            Self::JsonPatch(patch) => patch.apply(&live)?,
+            Self::Patch(patch) => patch.apply(cx, &live)?,
             Self::Apply(config) => {
                 // The first replica count of a custom resource does not conflict with the placeholder.
                 if config.field(REPLICAS).is_some() && scale_of(resource, current).is_err() {
                     live.remove_field(REPLICAS);
                 }
                 let force = field_manager::is_forced(cx)?;
-                apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?
+                let mut applied =
+                    apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?;
+                virtual_resources::typed(&EXPECTED, &mut applied)?;
+                applied
             }
         };
-        // A patch may have put anything anywhere: a text must not count as no replicas.
-        virtual_resources::typed(&EXPECTED, &mut scale)?;
         prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
         if matches!(self, Self::Apply(_)) {
             return Ok(scale);

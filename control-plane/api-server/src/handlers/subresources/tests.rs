@@ -449,7 +449,7 @@ async fn scale_rejects_replicas_that_are_not_a_number() {
     let patch = json!({"spec": {"replicas": "three"}});
     refused(
         cluster.ask(Verb::Patch, &scale, MERGE, &patch).await,
-        400,
+        422,
         "replicas",
     );
     let patch = json!({"spec": {"replicas": 3}});

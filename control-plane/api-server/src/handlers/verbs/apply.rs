@@ -15,7 +15,6 @@ pub(crate) use self::unchanged::UnchangedApplies;
 use super::update::{Change, UpdatePath, update_object};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
-use crate::endpoints::options::FieldValidation;
 use crate::endpoints::{Context, decoding};
 use crate::handlers::{Core, field_manager};
 use crate::registry::manager_versions::Conversions;
@@ -55,10 +54,7 @@ pub(super) async fn apply_object(
     let merged = |current: Option<&Value>, conversions: &Conversions| {
         let (config, repeated) = parsed.as_ref().map_err(Status::clone)?;
         let mut object = field_manager::merge(cx, resource, conversions, current, config)?;
-        if let (FieldValidation::Strict, Some(error)) = (validation, repeated) {
-            let why = format!("error strict decoding YAML: {error}");
-            return Err(Status::bad_request(why));
-        }
+        decoding::check_repeated_keys(validation, repeated.as_ref())?;
         let unknown = decoding::complete_applied(resource, &mut object)?;
         let strict: Vec<StrictError> = repeated.iter().cloned().chain(unknown).collect();
         decoding::report(cx, validation, &strict, &expected)?;

@@ -183,15 +183,18 @@ impl Patch {
             || matches!(path, UpdatePath::Status) && patch.field(&["spec"]).is_some()
     }
 
-    /// Builds the error for a patch whose result is not a valid object. The message shows the patch, or its result.
-    fn refuse(&self, resource: &Resource, current: &Value, why: &str) -> Status {
+    /// Builds the error for a patch whose result, `patched`, is not a valid object. The message shows the patch, or its result.
+    pub fn invalid(&self, patched: &Value, why: &str) -> Status {
         let shown = match self {
             Self::Strategic(patch) => go_text(patch),
-            Self::Json(_) | Self::Merge(_) => self
-                .apply(resource, current)
-                .map_or_else(|_| String::new(), |patched| patched.to_string()),
+            Self::Json(_) | Self::Merge(_) => patched.to_string(),
         };
         invalid_patch(shown, why)
+    }
+
+    /// Builds the error of [`Patch::invalid`] for a patch of `current`. It applies the patch again, since decoding changes the result.
+    fn refuse(&self, resource: &Resource, current: &Value, why: &str) -> Status {
+        self.invalid(&self.apply(resource, current).unwrap_or_default(), why)
     }
 
     fn apply(&self, resource: &Resource, current: &Value) -> Result<Value, Status> {
