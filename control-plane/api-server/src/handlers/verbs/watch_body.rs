@@ -313,7 +313,7 @@ impl WatchBody {
     }
 
     /// Handles the expiry of the watch's timer. If the watch has reached its deadline, this ends it. Otherwise it returns the pending
-    /// events, or else a bookmark, provided that the bookmark would not skip an event.
+    /// events, or else a bookmark, provided that the bookmark would neither skip nor repeat an event.
     fn due(&mut self) -> Option<Bytes> {
         if Instant::now() >= self.deadline {
             self.ended = true;
@@ -328,7 +328,7 @@ impl WatchBody {
                 return Some(lines);
             }
         }
-        let is_current = !self.ended && !self.watch.is_replaying();
+        let is_current = !self.ended && self.watch.allows_bookmark(revision);
         is_current.then(|| self.form.bookmark(revision, false))
     }
 }

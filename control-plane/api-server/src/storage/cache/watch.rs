@@ -20,6 +20,8 @@ pub(crate) struct Watch {
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
+    /// The revision of the last change that was taken from `events`, or 0 before the first one.
+    last_change: Revision,
     /// The older changes that are replayed from the store when the watch resumes from a revision that the cache no longer has. They are
     /// sent before the live changes from `watcher`.
     replay: Option<Batches>,
@@ -57,6 +59,7 @@ impl Watch {
             complete: None,
             watcher,
             events: VecDeque::new(),
+            last_change: 0,
             replay: None,
             failure: None,
         }
@@ -71,9 +74,11 @@ impl Watch {
         (self.events, self.replay) = (first, Some(rest));
     }
 
-    /// Returns whether the watch is still replaying the store's history. It is then behind the cache even if nothing is queued.
-    pub fn is_replaying(&self) -> bool {
-        self.replay.is_some()
+    /// Returns whether a bookmark at the caches' `revision` may be sent while no change is queued. A client resumes from a bookmark, so the
+    /// bookmark must not skip the changes that are still to be replayed from the store, nor be older than a revision that the client has seen,
+    /// possibly on a master that is ahead of this one.
+    pub fn allows_bookmark(&self, revision: Revision) -> bool {
+        self.replay.is_none() && revision >= self.start().max(self.last_change)
     }
 
     /// Takes the reason why the watch was terminated, if the client cannot simply resume.
@@ -97,6 +102,7 @@ impl Watch {
             return Some(Change::Complete(revision));
         }
         while let Some(event) = self.events.pop_front() {
+            self.last_change = event.revision;
             if let Some(event_type) = self.watcher.scope().change(&event) {
                 return Some(Change::Event(event, event_type));
             }

@@ -56,6 +56,20 @@ fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 #[test]
+fn bookmark_is_never_older_than_the_start_of_the_watch_or_its_last_event() {
+    let prefix = "/registry/secrets/".to_owned();
+    let cache = KindCache::new(prefix, Layout::Whole, Arc::default(), 5);
+    let watch = cache.watch_after(10, Scope::everything().into());
+    let mut watch = watch.expect("a revision that the cache has not reached");
+    assert!(!watch.allows_bookmark(9) && watch.allows_bookmark(10));
+
+    put(&cache, "a", "x", 12);
+    let polled = watch.poll_more(&mut Context::from_waker(Waker::noop()));
+    assert!(polled.is_ready() && watch.next_change().is_some());
+    assert!(!watch.allows_bookmark(11) && watch.allows_bookmark(12));
+}
+
+#[test]
 fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
     let cache = KindCache::new(
         "/registry/secrets/".into(),
