@@ -106,7 +106,7 @@ async fn ensure_one(client: &Client, row: Row) -> Result<(), Status> {
         Err(status) => return Err(status),
     };
     held.status = wanted.status;
-    client.update_status(&held).await.map(drop)
+    client.update_status(&held, &held.status).await.map(drop)
 }
 
 fn local((group, version, group_priority, priority): Row, now: Timestamp) -> APIService {

@@ -166,10 +166,6 @@ impl Client {
         self.put(object, "").await
     }
 
-    pub async fn update_status<K: Kind>(&self, object: &K) -> Result<K, Status> {
-        self.put(object, "status").await
-    }
-
     /// Replaces the object or a subresource, and does not parse the response.
     pub async fn replace<K: Kind>(&self, object: &K, subresource: &str) -> Result<Bytes, Status> {
         let meta = object.metadata();
@@ -179,9 +175,18 @@ impl Client {
             .await
     }
 
-    /// Replaces the object's status. It fails with a conflict if the stored object has changed since `object` was read. It sends only
-    /// metadata and status, and returns the response unparsed.
-    pub async fn replace_status<K: Kind>(
+    /// Replaces the object's status with `status`, and returns the stored object. The request holds only the metadata and the status. It
+    /// fails with a conflict if the stored object has changed since `object` was read.
+    pub async fn update_status<K: Kind>(
+        &self,
+        object: &K,
+        status: &impl Serialize,
+    ) -> Result<K, Status> {
+        decode::<K>(&self.send_status(object, status).await?)
+    }
+
+    /// Replaces the object's status like [`Client::update_status`], and does not parse the response.
+    pub async fn send_status<K: Kind>(
         &self,
         object: &K,
         status: &impl Serialize,

@@ -180,7 +180,8 @@ impl Autoscaling {
         let Some(changed) = report.finish() else {
             return;
         };
-        match self.context.client.update_status(&changed).await {
+        let client = &self.context.client;
+        match client.update_status(&changed, &changed.status).await {
             // Changed or deleted meanwhile: the next round sees it.
             Err(status) if is_conflict(&status) || is_not_found(&status) => {}
             Err(status) => self.event(scaler, "FailedUpdateStatus", &status.message),
@@ -299,7 +300,8 @@ impl Autoscaling {
         report.set_scaled_to_zero(desired == 0);
         let written = async {
             if desired == 0 {
-                let written = client.update_status(&report.object()).await?;
+                let changed = report.object();
+                let written = client.update_status(&changed, &changed.status).await?;
                 report.continue_from(written);
             }
             target.set(client, desired).await

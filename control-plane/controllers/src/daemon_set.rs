@@ -178,7 +178,7 @@ impl DaemonSetController {
                 let mut set = set.clone();
                 let status = set.status.get_or_insert_default();
                 status.collision_count = Some(collision_count.unwrap_or(0).saturating_add(1));
-                self.context.client.update_status(&set).await?;
+                self.context.client.update_status(&set, &set.status).await?;
                 Err(Error::NotReady(format!(
                     "the hash of {}'s template collides",
                     set.name()
@@ -369,7 +369,7 @@ impl DaemonSetController {
             status.observed_generation = set.status.as_ref().and_then(|s| s.observed_generation);
         }
         if set.status.as_ref() != Some(&status) {
-            self.context.client.replace_status(set, &status).await?;
+            self.context.client.send_status(set, &status).await?;
         }
         Ok(())
     }

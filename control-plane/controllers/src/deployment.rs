@@ -158,7 +158,7 @@ impl Controller for DeploymentController {
             rollout.deployment = self
                 .context
                 .client
-                .update_status(&rollout.deployment)
+                .update_status(&rollout.deployment, &rollout.deployment.status)
                 .await?;
         }
         self.sync_new(&mut rollout).await?;
@@ -196,7 +196,10 @@ impl DeploymentController {
                 status: Some(status),
                 ..deployment.clone()
             };
-            self.context.client.update_status(&changed).await?;
+            self.context
+                .client
+                .update_status(&changed, &changed.status)
+                .await?;
         }
         Ok(())
     }
@@ -329,7 +332,11 @@ impl DeploymentController {
         }
         deployment.status = status.or(deployment.status.take());
         // Policies and webhooks on `deployments` are for users' changes, and the generation counts those alone.
-        *deployment = self.context.client.update_status(deployment).await?;
+        *deployment = self
+            .context
+            .client
+            .update_status(deployment, &deployment.status)
+            .await?;
         Ok(())
     }
 
@@ -357,7 +364,11 @@ impl DeploymentController {
                         ..rollout.deployment.clone()
                     };
                     // The failure to create is the bigger news; this report is repeated with the next attempt.
-                    let _ = self.context.client.update_status(&deployment).await;
+                    let _ = self
+                        .context
+                        .client
+                        .update_status(&deployment, &deployment.status)
+                        .await;
                 }
                 self.event(
                     &rollout.deployment,
@@ -423,7 +434,10 @@ impl DeploymentController {
         let mut deployment = rollout.deployment.clone();
         let status = deployment.status.get_or_insert_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
-        self.context.client.update_status(&deployment).await?;
+        self.context
+            .client
+            .update_status(&deployment, &deployment.status)
+            .await?;
         Err(Error::NotReady(rejection.to_string()))
     }
 
@@ -465,7 +479,7 @@ impl DeploymentController {
         }
         if is_news {
             let client = &self.context.client;
-            client.replace_status(deployment, &status).await?;
+            client.send_status(deployment, &status).await?;
         }
         self.postponed.forget(&key);
         Ok(())

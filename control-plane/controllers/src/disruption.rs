@@ -223,7 +223,7 @@ impl DisruptionController {
         if budget.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        self.context.client.replace_status(budget, &status).await?;
+        self.context.client.send_status(budget, &status).await?;
         Ok(())
     }
 

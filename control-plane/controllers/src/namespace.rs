@@ -163,7 +163,11 @@ impl NamespaceController {
             return Ok(namespace);
         }
         status.phase = Some("Terminating".into());
-        Ok(self.context.client.update_status(&namespace).await?)
+        Ok(self
+            .context
+            .client
+            .update_status(&namespace, &namespace.status)
+            .await?)
     }
 
     async fn delete_content(&self, namespace: &str) -> Outcome<RemainingContent> {
@@ -240,7 +244,12 @@ impl NamespaceController {
             return Ok(namespace);
         }
         status.conditions = Some(conditions);
-        match self.context.client.update_status(&namespace).await {
+        match self
+            .context
+            .client
+            .update_status(&namespace, &namespace.status)
+            .await
+        {
             Err(status) if is_not_found(&status) => Ok(namespace),
             result => Ok(result?),
         }

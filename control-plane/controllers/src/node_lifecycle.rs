@@ -141,7 +141,7 @@ impl Controller for NodeLifecycle {
             }
 
             node.status = Some(status);
-            node = match self.context.client.update_status(&node).await {
+            node = match self.context.client.update_status(&node, &node.status).await {
                 Err(status) if is_not_found(&status) => return Ok(()),
                 result => result?,
             };

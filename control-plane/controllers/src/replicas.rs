@@ -176,7 +176,7 @@ impl<K: Replicated> Controller for ReplicaController<K> {
         let may_wait = is_transient(&current, &status, owner.replicas());
         if !self.batcher.postpones(key, may_wait) && status != current {
             let own = K::own_status(status.clone());
-            self.context.client.replace_status(owner, &own).await?;
+            self.context.client.send_status(owner, &own).await?;
         }
         // Also after a failure: its retry may be many minutes away.
         let min_ready_seconds = owner.min_ready_seconds();

@@ -367,12 +367,8 @@ impl StatefulSetController {
         if set.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        let changed = StatefulSet {
-            status: Some(status),
-            ..set.clone()
-        };
-        let written = self.context.client.update_status(&changed).await?;
-        let before = changed.metadata.resource_version;
+        let written = self.context.client.update_status(set, &status).await?;
+        let before = set.metadata.resource_version.clone();
         if written.metadata.resource_version != before {
             self.superseded.lock().insert(key.clone(), before);
         }

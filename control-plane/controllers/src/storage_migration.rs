@@ -108,7 +108,10 @@ impl Controller for Migrator {
         }
         self.running.lock().insert(key.clone(), work);
         if is_due {
-            self.context.client.update_status(&migration).await?;
+            self.context
+                .client
+                .update_status(&migration, &migration.status)
+                .await?;
         }
         match transient {
             Some(error) => return Err(error.into()),
@@ -142,7 +145,10 @@ impl Migrator {
                 // As upstream, a migration is Running while it waits for its resource.
                 if !status::is_running(migration) {
                     status::set_running(migration, status::RUNNING_MESSAGE, self.context.now());
-                    self.context.client.update_status(&*migration).await?;
+                    self.context
+                        .client
+                        .update_status(&*migration, &migration.status)
+                        .await?;
                 }
                 return Err(Error::NotReady(format!("{key} is not in discovery yet")));
             }
@@ -173,7 +179,7 @@ impl Migrator {
                 .get_or_insert_default()
                 .resource_version
                 .get_or_insert(version);
-            *migration = client.update_status(migration).await?;
+            *migration = client.update_status(migration, &migration.status).await?;
         }
         let (mut pending, mut token) = (Vec::new(), String::new());
         loop {
@@ -214,7 +220,7 @@ impl Migrator {
             .await?;
         }
         status::set_finished(&mut migration, &result, now);
-        client.update_status(&migration).await?;
+        client.update_status(&migration, &migration.status).await?;
         Ok(())
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! Upstream: `pkg/registry/apps/daemonset`.
 
-use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, as_internal};
+use api_machinery::{
+    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal,
+};
 use serde_json::{Map, Value, json};
 
 use super::RestStrategy;
@@ -66,6 +68,12 @@ impl RestStrategy for DaemonSet {
         // Whoever creates the set may have written any number.
         let count = template_generation(old).unwrap_or(1);
         set_template_generation(object, count.saturating_add(i64::from(changed)));
+    }
+
+    fn prepare_status_update(&self, object: &mut Value, old: &Value, _now: Timestamp) {
+        if let Some(count) = template_generation(old) {
+            set_template_generation(object, count);
+        }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {

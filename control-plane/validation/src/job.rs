@@ -11,8 +11,8 @@ mod success_policy;
 mod template_update;
 
 use api_machinery::{
-    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, as_internal, dns_label_errors,
-    label_value_errors,
+    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal,
+    dns_label_errors, label_value_errors,
 };
 use serde_json::{Map, Value};
 
@@ -58,6 +58,10 @@ impl RestStrategy for Job {
     }
 
     fn prepare_update(&self, job: &mut Value, _old: &Value) {
+        labels_of_template(job);
+    }
+
+    fn prepare_status_update(&self, job: &mut Value, _old: &Value, _now: Timestamp) {
         labels_of_template(job);
     }
 

@@ -3,7 +3,7 @@
 //! Upstream: `pkg/registry/apps/replicaset`.
 
 use api_machinery::versions::since;
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
 use features::KubernetesVersion;
 use serde_json::{Map, Value, json};
 
@@ -96,6 +96,12 @@ impl RestStrategy for ReplicationController {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], json!({"replicas": 0}));
+    }
+
+    fn prepare_status_update(&self, object: &mut Value, _old: &Value, _now: Timestamp) {
+        if object.labels().is_none_or(|own| own.is_empty()) {
+            self.default(object);
+        }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {

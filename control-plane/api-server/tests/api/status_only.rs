@@ -1,9 +1,12 @@
 //! Tests that a controller's update of a status without the object's `spec` acts like an update with the whole object.
 
 use api_client::{Client, Kind, User};
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::ReplicationController;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::policies::{constraints, enforce};
@@ -35,11 +38,11 @@ async fn with_status<K: Kind>(
         client.replace(&changed, "status").await.expect("written");
     } else {
         client
-            .replace_status(&changed, &status)
+            .send_status(&changed, &status)
             .await
             .expect("written");
     }
-    let stale = client.replace_status(&changed, &status).await;
+    let stale = client.send_status(&changed, &status).await;
     assert!(stale.expect_err("it has changed").is_conflict());
     let mut stored = cluster.get(&format!("{path}/{name}")).await;
     for field in ["name", "uid", "resourceVersion", "creationTimestamp"] {
@@ -54,13 +57,13 @@ async fn with_status<K: Kind>(
     stored
 }
 
-/// Sets the status field named `count` on three objects through `/status`, and asserts that the three results are equal. The request for
+/// Sets the status field `field` to `value` on three objects through `/status`, and asserts that the three results are equal. The request for
 /// the first object includes the spec, and the requests for the other two leave it out. For the third, an admission policy that reads the
 /// spec is in effect.
-async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
-    let status = json!({count: 2});
+async fn compare<K: Kind>(cluster: &Cluster, spec: Value, field: &str, value: impl Serialize) {
+    let status = json!({field: value});
     let whole = with_status::<K>(cluster, "whole", &spec, &status).await;
-    assert_eq!(whole["status"][count], 2);
+    assert_eq!(whole["status"][field], status[field]);
     assert_eq!(
         with_status::<K>(cluster, "part", &spec, &status).await,
         whole
@@ -68,7 +71,7 @@ async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
     let plural = K::URL_PATH_SEGMENT;
     let policy = json!({
         "matchConstraints": constraints(K::GROUP, &format!("{plural}/status")),
-        "validations": [{"expression": "has(object.spec.selector) && object.spec == oldObject.spec"}],
+        "validations": [{"expression": "has(object.spec) && object.spec == oldObject.spec"}],
     });
     enforce(cluster, "validating", plural, policy, json!({})).await;
     assert_eq!(
@@ -84,12 +87,52 @@ async fn status_update_without_spec_is_stored_and_admitted_like_one_with_the_who
     let selector = json!({"matchLabels": labels});
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let spec = json!({"replicas": 5, "selector": selector, "template": template});
-    compare::<Deployment>(&cluster, spec.clone(), "replicas").await;
-    compare::<ReplicaSet>(&cluster, spec, "replicas").await;
+    compare::<Deployment>(&cluster, spec.clone(), "replicas", 2).await;
+    compare::<StatefulSet>(&cluster, spec.clone(), "replicas", 2).await;
+    compare::<ReplicaSet>(&cluster, spec, "replicas", 2).await;
     let spec = json!({"replicas": 5, "template": template});
-    compare::<ReplicationController>(&cluster, spec, "replicas").await;
+    compare::<ReplicationController>(&cluster, spec, "replicas", 2).await;
     let spec = json!({"selector": selector, "template": template});
-    compare::<DaemonSet>(&cluster, spec, "numberReady").await;
+    compare::<DaemonSet>(&cluster, spec, "numberReady", 2).await;
     let spec = json!({"selector": selector, "minAvailable": 1});
-    compare::<PodDisruptionBudget>(&cluster, spec, "expectedPods").await;
+    compare::<PodDisruptionBudget>(&cluster, spec, "expectedPods", 2).await;
+    let mut spec = json!({"manualSelector": true, "selector": selector, "template": template});
+    spec["template"]["spec"]["restartPolicy"] = json!("Never");
+    compare::<Job>(&cluster, spec, "active", 2).await;
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "whole"});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 3});
+    compare::<HorizontalPodAutoscaler>(&cluster, spec, "desiredReplicas", 2).await;
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    compare::<PersistentVolumeClaim>(&cluster, spec, "phase", "Lost").await;
+}
+
+/// Creates an object, updates its status with nothing but its name in the metadata, and asserts that the metadata's `field` has stayed.
+async fn keeps<K: Kind>(cluster: &Cluster, spec: &Value, field: &str) {
+    let client = Client::new(cluster.server.backend(), User::api_server());
+    let object = |spec: &Value| {
+        let object = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": spec});
+        serde_json::from_value::<K>(object).expect("an object of the kind")
+    };
+    let created = client.create(Some("default"), &object(spec)).await;
+    let updated = client
+        .update_subresource(&object(&Value::Null), "status")
+        .await;
+    let [before, after] = [created, updated]
+        .map(|written| json!(written.expect("written"))["metadata"][field].take());
+    assert!(before.is_object(), "{}", K::KIND);
+    assert_eq!(before, after, "{}", K::KIND);
+}
+
+#[tokio::test]
+async fn status_update_keeps_the_metadata_that_is_derived_from_the_spec() {
+    let cluster = Cluster::start().await;
+    let labels = json!({"a": "b"});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": template});
+    keeps::<DaemonSet>(&cluster, &spec, "annotations").await;
+    let mut spec = json!({"template": template});
+    keeps::<ReplicationController>(&cluster, &spec, "labels").await;
+    spec["template"]["spec"]["restartPolicy"] = json!("Never");
+    keeps::<Job>(&cluster, &spec, "labels").await;
 }

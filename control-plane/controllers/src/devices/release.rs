@@ -78,7 +78,7 @@ impl Controller for Release {
             if ends {
                 *status = Default::default();
             }
-            claim = client.update_status(&claim).await?;
+            claim = client.update_status(&claim, &claim.status).await?;
         }
         if ends {
             set_finalizer(client, &claim, FINALIZER, false).await?;

@@ -137,7 +137,11 @@ impl JobController {
     }
 
     async fn flush(&self, key: &ObjectKey, job: &mut Job) -> Outcome {
-        *job = self.context.client.update_status(job).await?;
+        *job = self
+            .context
+            .client
+            .update_status(&*job, &job.status)
+            .await?;
         job.status
             .get_or_insert_default()
             .uncounted_terminated_pods

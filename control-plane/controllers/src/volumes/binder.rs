@@ -275,7 +275,7 @@ impl Binder {
         let status = changed.status.get_or_insert_default();
         status.phase = Some(phase.into());
         status.message = Some(message.to_owned()).filter(|text| !text.is_empty());
-        self.volumes.update_status(&changed).await
+        self.volumes.update_status(&changed, &changed.status).await
     }
 
     async fn set_claim_phase(
@@ -289,7 +289,10 @@ impl Binder {
         };
         let mut changed = claim.clone();
         changed.status = Some(status);
-        self.claims.update_status(&changed).await.map(drop)
+        self.claims
+            .update_status(&changed, &changed.status)
+            .await
+            .map(drop)
     }
 
     /// Records an Event that says why a claim is pending, unless it equals the last one.

@@ -60,8 +60,12 @@ impl<K: Kind> AssumeCache<K> {
         Ok(self.remember(self.client.update(object).await?))
     }
 
-    pub(crate) async fn update_status(&self, object: &K) -> Outcome<Arc<K>> {
-        Ok(self.remember(self.client.update_status(object).await?))
+    pub(crate) async fn update_status(
+        &self,
+        object: &K,
+        status: &impl serde::Serialize,
+    ) -> Outcome<Arc<K>> {
+        Ok(self.remember(self.client.update_status(object, status).await?))
     }
 
     fn newest(&self, key: &ObjectKey, shown: Arc<K>) -> Arc<K> {

@@ -51,7 +51,7 @@ impl Store {
     }
 
     fn call(&mut self, call: &Call) -> Result<Value, Status> {
-        let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
+        let mut body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
         let Some((_, rest)) = call.path.split_once("/resourceclaims") else {
             if call.path.contains("/pods/") {
                 self.pod_status = body["status"].clone();
@@ -72,6 +72,9 @@ impl Store {
         }
         if body["metadata"]["resourceVersion"] != stored["metadata"]["resourceVersion"] {
             return Err(Status::conflict("", "resourceclaims", name, "changed"));
+        }
+        if rest.ends_with("/status") {
+            body["spec"] = stored["spec"].clone();
         }
         let Some(is_committed) = self.times_out.take_if(|_| rest.ends_with("/status")) else {
             return Ok(self.put(body));

@@ -84,5 +84,9 @@ async fn write_status(
         status,
         ..claim.clone()
     };
-    Ok(context.client.update_status(&changed).await.map(drop)?)
+    Ok(context
+        .client
+        .update_status(&changed, &changed.status)
+        .await
+        .map(drop)?)
 }

@@ -70,7 +70,10 @@ pub fn post_filter<'a>(
             key,
             |client| async move {
                 let _alone = alone;
-                client.update_status(&changed).await.map(drop)
+                client
+                    .update_status(&changed, &changed.status)
+                    .await
+                    .map(drop)
             },
         );
     }

@@ -146,7 +146,7 @@ async fn reserve(
             return Ok(claim);
         }
         reserve_for(&mut claim, pod);
-        match client.update_status(&claim).await {
+        match client.update_status(&claim, &claim.status).await {
             Err(status) if status.is_conflict() && conflicts < CONFLICTS_LIMIT => conflicts += 1,
             written => return written.map_err(failed("add reservation to claim", &key)),
         }
@@ -174,7 +174,7 @@ impl Allocation {
             ..self.result.clone()
         });
         reserve_for(&mut claim, pod);
-        let written = client.update_status(&claim).await;
+        let written = client.update_status(&claim, &claim.status).await;
         match &written {
             Ok(_) => unsettled.0 = None,
             Err(status) if status.is_conflict() => unsettled.0 = None,
