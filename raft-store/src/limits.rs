@@ -62,10 +62,12 @@ pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The number of commands waiting to be batched at which they are proposed without further delay. It is limited because their callers hold
 /// connections and flow control seats while they wait.
 pub(crate) const DELAYED_COMMANDS: usize = 8;
-/// A command may be delayed so that it shares a disk sync with other commands. After this many delayed commands in a row have shared their
-/// sync with none, delays are suspended for [`DELAY_PAUSE`].
+/// A command may be delayed so that it shares a disk sync with other commands. After this many delays in a row have gained nothing, delays
+/// are suspended for [`DELAY_PAUSE`].
 pub(crate) const DELAYS_WITHOUT_GAIN: u32 = 3;
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_secs(30);
+/// A command that arrives within this time after a batch was proposed probably comes from a caller that was waiting for that batch.
+pub(crate) const CLOSED_LOOP_GAP: Duration = Duration::from_millis(100);
 /// The maximum number of commands that a cluster's only voter writes to its log on the calling thread, without handing them to the flusher
 /// thread.
 pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;

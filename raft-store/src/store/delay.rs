@@ -9,13 +9,25 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// Tracks whether delaying commands, so that they share a disk sync with others, actually saves syncs. A client that sends one request at a
-/// time would only be slowed down by the delays.
+/// Tracks whether delaying commands, so that they share a disk sync with others, actually saves syncs. A client with a fixed number of
+/// requests in flight would only be slowed down by the delays.
 #[derive(Debug, Default)]
 pub struct Delays {
-    /// The number of consecutive commands that were delayed to share a log entry, but were then proposed without any other command.
-    alone: u32,
+    /// The number of consecutive batches that were delayed without gain.
+    without_gain: u32,
     paused_until: Option<Instant>,
+    /// The time at which the last batch was proposed, whether or not it was delayed.
+    last_proposal: Option<Instant>,
+}
+
+/// A batch of commands of which at least one was allowed to wait.
+#[derive(Clone, Copy, Debug)]
+pub struct DelayedBatch {
+    pub commands: usize,
+    /// The earliest deadline of the commands.
+    pub deadline: Instant,
+    /// The time at which the last of the commands arrived.
+    pub last_arrival: Instant,
 }
 
 impl Delays {
@@ -26,15 +38,21 @@ impl Delays {
         (!max_delay.is_zero() && !is_paused).then(|| now + max_delay.min(limits::LONGEST_DELAY))
     }
 
-    /// Records that a delayed command is now being proposed in a batch of `commands` commands. Delays are paused if too many delayed
-    /// commands in a row were alone in their batch.
-    pub fn note(&mut self, commands: usize, now: Instant) {
-        self.alone = match commands {
-            1 => self.alone.saturating_add(1),
-            _ => 0,
+    /// Records that a batch is being proposed `now`; `delayed` is `None` if none of its commands was allowed to wait. Delays are paused if
+    /// too many in a row have gained nothing. A delay has gained nothing if its command stayed alone. Nor has it if all commands arrived
+    /// right after the previous batch and then waited until the deadline: their callers had only been waiting for that batch.
+    pub fn note(&mut self, delayed: Option<DelayedBatch>, now: Instant) {
+        let previous = self.last_proposal.replace(now);
+        let Some(batch) = delayed else { return };
+        let is_closed_loop = now >= batch.deadline
+            && previous.is_some_and(|at| batch.last_arrival <= at + limits::CLOSED_LOOP_GAP);
+        self.without_gain = if batch.commands == 1 || is_closed_loop {
+            self.without_gain.saturating_add(1)
+        } else {
+            0
         };
         self.paused_until =
-            (self.alone >= limits::DELAYS_WITHOUT_GAIN).then(|| now + limits::DELAY_PAUSE);
+            (self.without_gain >= limits::DELAYS_WITHOUT_GAIN).then(|| now + limits::DELAY_PAUSE);
     }
 }
 
@@ -56,6 +74,35 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_millis(500);
+
+    fn batch(commands: usize, arrival: Instant) -> Option<DelayedBatch> {
+        Some(DelayedBatch {
+            commands,
+            deadline: arrival + DELAY,
+            last_arrival: arrival,
+        })
+    }
+
+    #[test]
+    fn delays_pause_for_workers_that_wait_for_their_responses_but_not_for_independent_clients() {
+        // The size of each batch, the time before it arrives, how long it waits, and whether the delays pause.
+        for (commands, gap_millis, waited, pauses) in [
+            (4, 20, DELAY, true),
+            (7, 90, DELAY, true),
+            (4, 1500, DELAY, false),
+            (8, 20, Duration::ZERO, false),
+        ] {
+            let (mut delays, mut now) = (Delays::default(), Instant::now());
+            delays.note(None, now);
+            for _ in 0..limits::DELAYS_WITHOUT_GAIN {
+                let arrival = now + Duration::from_millis(gap_millis);
+                now = arrival + waited;
+                delays.note(batch(commands, arrival), now);
+            }
+            let is_paused = delays.deadline(now, DELAY).is_none();
+            assert_eq!(is_paused, pauses, "{commands} after {gap_millis} ms");
+        }
+    }
 
     #[test]
     fn delayed_commands_wait_until_one_is_due_or_enough_are_queued() {
@@ -86,14 +133,14 @@ mod tests {
         assert_eq!(delays.deadline(now, Duration::ZERO), None);
         for _ in 0..limits::DELAYS_WITHOUT_GAIN {
             assert_eq!(delays.deadline(now, DELAY), Some(now + DELAY));
-            delays.note(1, now);
+            delays.note(batch(1, now), now);
         }
         assert_eq!(delays.deadline(now, DELAY), None);
         let later = now + limits::DELAY_PAUSE;
         assert!(delays.deadline(later, DELAY).is_some());
-        delays.note(1, later);
+        delays.note(batch(1, later), later);
         assert_eq!(delays.deadline(later, DELAY), None, "one attempt a pause");
-        delays.note(2, later);
+        delays.note(batch(2, later), later);
         assert_eq!(
             delays.deadline(later, Duration::MAX),
             Some(later + limits::LONGEST_DELAY)

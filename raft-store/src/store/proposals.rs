@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::delay::{Delays, wait_until};
+use super::delay::{DelayedBatch, Delays, wait_until};
 use crate::command::{Batch, Command, Origin, Outcome, size_hint};
 use crate::metrics::Metrics;
 use crate::raft::Proposal;
@@ -189,12 +189,14 @@ impl Proposals {
                 callers.push(caller);
             }
         }
-        if commands.is_empty() {
-            return None;
-        }
-        if callers[0].delayed_until.is_some() {
-            waiting.delays.note(commands.len(), Instant::now());
-        }
+        let last_arrival = callers.last()?.since;
+        let deadlines = callers.iter().filter_map(|caller| caller.delayed_until);
+        let delayed = deadlines.min().map(|deadline| DelayedBatch {
+            commands: commands.len(),
+            deadline,
+            last_arrival,
+        });
+        waiting.delays.note(delayed, Instant::now());
         self.metrics
             .commands_per_entry
             .observe(commands.len() as f64);

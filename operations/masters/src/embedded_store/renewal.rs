@@ -15,6 +15,9 @@ const DELAYS_PER_DURATION: u32 = 30;
 /// A Lease renewal is delayed by at most the time since the previous renewal divided by this number, so that the holder can keep its
 /// renewal rate.
 const DELAYS_PER_INTERVAL: u32 = 4;
+/// A renewal is late, and is not delayed, if more than the Lease's duration divided by this number has passed since the previous one. Its
+/// holder may have further Leases to renew.
+const LATE_PER_DURATION: u32 = 3;
 
 /// Returns the key and the new value, if the transaction writes nothing but one Lease.
 pub fn written_lease(txn: &Txn) -> Option<(&Bytes, &Bytes)> {
@@ -25,7 +28,7 @@ pub fn written_lease(txn: &Txn) -> Option<(&Bytes, &Bytes)> {
 }
 
 /// Returns how long the write that renews a Lease from `old` to `new` may be delayed, so that it can share a disk sync with other writes.
-/// Returns `None` if the write changes more of the spec than `renewTime`.
+/// Returns `None` if the write changes more of the spec than `renewTime`, or is late.
 pub fn max_delay(old: &[u8], new: &[u8]) -> Option<Duration> {
     let (old, new) = (scan::find(old, &["spec"])?, scan::find(new, &["spec"])?);
     let others = |spec| scan::members(spec).filter(|(name, _)| *name != b"renewTime");
@@ -36,11 +39,10 @@ pub fn max_delay(old: &[u8], new: &[u8]) -> Option<Duration> {
     let renewed = |spec| text(spec, "renewTime")?.parse::<Timestamp>().ok();
     let interval = Duration::try_from(renewed(new)?.duration_since(renewed(old)?)).ok()?;
     let duration = Duration::from_secs(text(new, "leaseDurationSeconds")?.parse().ok()?);
-    Some(
-        LONGEST_DELAY
-            .min(duration / DELAYS_PER_DURATION)
-            .min(interval / DELAYS_PER_INTERVAL),
-    )
+    let delay = LONGEST_DELAY
+        .min(duration / DELAYS_PER_DURATION)
+        .min(interval / DELAYS_PER_INTERVAL);
+    (interval <= duration / LATE_PER_DURATION).then_some(delay)
 }
 
 #[cfg(test)]
@@ -59,7 +61,8 @@ mod tests {
         for (old, new, millis) in [
             (("a", Some(15), "10"), ("a", Some(15), "12"), Some(500)),
             (("a", Some(40), "10"), ("a", Some(40), "20"), Some(500)),
-            (("a", Some(3), "10"), ("a", Some(3), "12"), Some(100)),
+            (("a", Some(3), "10"), ("a", Some(3), "11"), Some(100)),
+            (("a", Some(40), "10"), ("a", Some(40), "24"), None),
             (("a", Some(15), "10"), ("a", Some(15), "10.2"), Some(50)),
             (("a", Some(15), "10"), ("b", Some(15), "12"), None),
             (("a", Some(15), "10"), ("", Some(1), "12"), None),
