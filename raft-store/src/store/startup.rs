@@ -37,7 +37,6 @@ pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> 
     let has_data = DataDir::has_identity(&config.data_dir);
     let mut attempts = 0;
     loop {
-        release_reserve_for_start(&config.data_dir);
         match try_open(config.clone(), options.clone()).await {
             Err(DataError::DiskFull(error)) if has_data => {
                 if attempts % 60 == 0 {
@@ -57,8 +56,12 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
         .clone()
         .unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
     let is_new = !DataDir::has_identity(&config.data_dir);
-    let data_dir = Arc::new(open_data_dir(&config, &network).await?);
-    let repairs = Arc::new(Repairs::load(data_dir.clone()).map_err(unusable(&config))?);
+    let locked = lock(&config, &network).await;
+    if matches!(locked, Err(DataError::DiskFull(_))) {
+        // The next attempt needs space, for example because the lock file is missing.
+        release_reserve_for_start(&config.data_dir);
+    }
+    let (data_dir, repairs) = locked?;
     let startup = Startup {
         config,
         options,
@@ -71,6 +74,8 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
     let found = spawn_blocking(move || inspect(&data_dir).map(|(found, _)| found)).await;
     let mut found = found.map_err(|error| OpenError::Log(error.into()))??;
     loop {
+        // Only after the inspection, which is slow and writes nothing: a program that fills the disk would take the space meanwhile.
+        release_reserve_for_start(&startup.config.data_dir);
         if let Some(order) = startup.await_order(&found).await? {
             return startup.repair(order).await;
         }
@@ -81,6 +86,16 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
             opened => return opened,
         }
     }
+}
+
+/// Locks the data directory, and loads its record of repairs.
+async fn lock(
+    config: &Config,
+    network: &Arc<dyn PeerNetwork>,
+) -> Result<(Arc<DataDir>, Arc<Repairs>), DataError> {
+    let data_dir = Arc::new(open_data_dir(config, network).await?);
+    let repairs = Repairs::load(data_dir.clone()).map_err(unusable(config))?;
+    Ok((data_dir, Arc::new(repairs)))
 }
 
 impl Startup {

@@ -102,6 +102,8 @@ fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() ->
     let mut master = SmallMaster::start(binary()?, network.host(10)?, "master", &[])?;
     let kubectl = master.machine.kubectl()?;
     ready_nodes(&kubectl, 1)?;
+    // `fill_disk` needs this directory, for which the pod will leave no block.
+    std::fs::create_dir(master.disk.path.join("filler"))?;
     kubectl.run_with("apply -f -", HOG)?;
     eventually("the pod begins", WAIT_TIMEOUT, || {
         kubectl.run("exec deployment/hog -- touch /scratch/go")
