@@ -277,14 +277,18 @@ impl Masters {
         } else {
             self.store.member_add(urls, false).await
         };
-        match added {
-            Ok((_, members)) => Ok(members),
-            // An earlier request of the same machine got no response, and has been committed meanwhile. The next one resumes that join.
-            Err(Error::PeerUrlExists) => Err(Status::service_unavailable(
-                "an earlier request has just added this member",
-            )),
-            Err(error) => Err(status(error)),
+        added.map(|(_, members)| members).map_err(add_status)
+    }
+}
+
+/// Returns the response to a join request whose member the store could not add.
+pub(crate) fn add_status(error: Error) -> Status {
+    match error {
+        // An earlier request of the same machine got no response, and has been committed meanwhile. The next one resumes that join.
+        Error::PeerUrlExists => {
+            Status::service_unavailable("an earlier request has just added this member")
         }
+        error => status(error),
     }
 }
 

@@ -1,32 +1,24 @@
 //! The request with which a master or a witness joins.
 
+mod retry;
+
 use std::time::Duration;
 
 use anyhow::Result;
 use health::{Backoff, Check, Health};
 use http::header::CONTENT_TYPE;
-use node::{EnrollError, UNAVAILABLE_FIX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
+use self::retry::{FIRST_RETRY, RequestRetries};
 use crate::join_token::{self, JoinToken, Token};
-use crate::pre_shared::{ExchangeError, exchange};
-use crate::unstarted;
+use crate::pre_shared::exchange;
 
-/// How long a join request is retried while the cluster is unavailable. Another master's failed join can block this one until the leader
-/// removes that master's member, so the timeout is longer than the time until that removal.
-const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration::from_secs(60));
-/// The first retry delay. Each further delay is twice as long.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY: Duration = Duration::from_secs(8);
 /// The maximum backoff between two successful exchanges of a pre-shared token for a join token. Even successful exchanges back off, because
 /// each one creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The read timeout of a join request. It exceeds the minute after which a master ends a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
-/// How often a join request is repeated after it got no response, as when the master dies. The name may lead to another master then.
-const LOST_RETRIES: u32 = 2;
 
 /// The role in which a machine joins.
 pub struct Role {
@@ -70,23 +62,10 @@ pub async fn ask<T: DeserializeOwned>(
         }
     };
     let mut backoff = Backoff::new(FIRST_RETRY, MAX_BACKOFF);
+    let waiting = format!("waiting to join at {first}");
     loop {
-        let token = match exchange(first, role.token, pre_shared).await {
-            Err(error @ ExchangeError::Unavailable(_)) => {
-                check.fail_with_fix(
-                    format_args!("waiting to join at {first}: {error}"),
-                    UNAVAILABLE_FIX,
-                );
-                tokio::time::sleep(FIRST_RETRY).await;
-                continue;
-            }
-            Err(ExchangeError::Unreachable(why)) => {
-                check.fail(format_args!("waiting to join at {first}: {why}"));
-                tokio::time::sleep(FIRST_RETRY).await;
-                continue;
-            }
-            exchanged => exchanged?,
-        };
+        let attempt = || exchange(first, role.token, pre_shared);
+        let token = retry::run(&check, &waiting, attempt, retry::after_exchange).await?;
         let error = match ask_with(role, first, &token, request, node_key.clone(), &check).await {
             Ok(Ok(response)) => {
                 check.pass();
@@ -96,7 +75,7 @@ pub async fn ask<T: DeserializeOwned>(
             Ok(Err(error)) => explained(role, first, error),
             Err(error) => error,
         };
-        check.fail(format_args!("waiting to join at {first}: {error:#}"));
+        check.fail(format_args!("{waiting}: {error:#}"));
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
@@ -117,8 +96,10 @@ async fn ask_with<T: DeserializeOwned>(
     node_key: Option<String>,
     check: &Check,
 ) -> Result<Result<T, kube::Error>> {
+    let waiting = format!("waiting to join at {first}");
     // Nothing secret is sent before this has found the cluster that the token names.
-    let ca = cluster_ca(first, token, check).await?;
+    let attempt = || node::cluster_ca(first, &token.ca_hash);
+    let ca = retry::run(check, &waiting, attempt, retry::after_ca_request).await?;
     let mut headers = Vec::new();
     if let Some(key) = node_key {
         headers.push((super::node_name::HEADER.parse()?, key.parse()?));
@@ -132,47 +113,11 @@ async fn ask_with<T: DeserializeOwned>(
     };
     let client = client.build()?;
     let body = serde_json::to_vec(request)?;
-    let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
-    let deadline = Instant::now() + UNAVAILABLE_TIMEOUT;
-    let mut lost = 0;
-    loop {
-        match ask_once(&client, role, body.clone()).await {
-            Err(kube::Error::Api(status))
-                if matches!(status.code, 429 | 503 | 504) && Instant::now() < deadline =>
-            {
-                check.fail_with_fix(
-                    format!(
-                        "waiting to join at {first} as a {}: {}",
-                        role.name, status.message
-                    ),
-                    UNAVAILABLE_FIX,
-                );
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-            Err(error) if !matches!(error, kube::Error::Api(_)) && lost < LOST_RETRIES => {
-                lost += 1;
-                tokio::time::sleep(FIRST_RETRY).await;
-            }
-            response => return Ok(response),
-        }
-    }
-}
-
-/// Returns the CA that `token` names, from the master at `first`. It waits while that master is unavailable.
-async fn cluster_ca(first: &str, token: &JoinToken, check: &Check) -> Result<String, EnrollError> {
-    let deadline = Instant::now() + UNAVAILABLE_TIMEOUT;
-    loop {
-        match node::cluster_ca(first, &token.ca_hash).await {
-            Err(error @ EnrollError::MasterUnavailable(_)) if Instant::now() < deadline => {
-                check.fail_with_fix(
-                    format!("waiting to join at {first}: {error}"),
-                    UNAVAILABLE_FIX,
-                );
-            }
-            found => return found,
-        }
-        tokio::time::sleep(FIRST_RETRY).await;
-    }
+    let waiting = format!("{waiting} as a {}", role.name);
+    let attempt = || ask_once::<T>(&client, role, body.clone());
+    let mut retries = RequestRetries::default();
+    let decide = |error: &kube::Error, elapsed: Duration| retries.after(error, elapsed);
+    Ok(retry::run(check, &waiting, attempt, decide).await)
 }
 
 async fn ask_once<T: DeserializeOwned>(

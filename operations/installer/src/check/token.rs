@@ -11,7 +11,7 @@ use kube::{Api, Client};
 use machine::service::Service;
 use masters::PATH;
 use masters::join_token::{self, JoinToken};
-use masters::pre_shared::{self, ExchangeError, PreSharedToken};
+use masters::pre_shared::{self, ExchangeError};
 use masters::preflight::{Applicant, Verdict};
 use node::{EnrollError, PreflightFailure, TokenClient, UNAVAILABLE_FIX};
 use serde_json::json;
@@ -20,6 +20,38 @@ use crate::Role;
 
 /// The timeout of a request. It outlasts the 13 s that a master without a quorum may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Why one attempt to check the token has failed.
+enum CheckError {
+    PreShared(ExchangeError),
+    Generated(anyhow::Error),
+    TimedOut,
+}
+
+impl CheckError {
+    /// Returns whether the master has responded that it cannot use its datastore.
+    fn is_unavailable(&self) -> bool {
+        match self {
+            Self::PreShared(error) => matches!(error, ExchangeError::Unavailable(_)),
+            Self::Generated(error) => errors::is_unavailable(error),
+            Self::TimedOut => false,
+        }
+    }
+
+    fn into_failure(self, role: &Role, url: &str) -> PreflightFailure {
+        match self {
+            Self::PreShared(error) => pre_shared_failure(role, url, error),
+            Self::Generated(error) => match errors::advice(&error) {
+                Some(fix) => PreflightFailure::fatal(unverified(url, &describe(&error)), fix),
+                None => PreflightFailure::fatal(describe(&error), advice(role, &error)),
+            },
+            Self::TimedOut => PreflightFailure::fatal(
+                unverified(url, "the request timed out"),
+                "run `xebec status` on that master",
+            ),
+        }
+    }
+}
 
 /// Checks that the cluster at `url` accepts the join token. If it does, returns the cluster's verdict on whether it would admit this
 /// machine, which `applicant` describes.
@@ -33,20 +65,19 @@ pub async fn check(
     applicant: Option<Applicant>,
 ) -> Result<Verdict, PreflightFailure> {
     let attempt = || check_once(role, url, token, applicant.as_ref());
-    let outcome = attempt().await;
+    let mut outcome = attempt().await;
     // The master may be cut off from the others. The client tries its address last from now on.
-    let is_unavailable = matches!(&outcome, Err(failure) if failure.fix == UNAVAILABLE_FIX);
+    let is_unavailable = outcome.as_ref().is_err_and(CheckError::is_unavailable);
     if is_unavailable && has_several_addresses(url).await {
-        return attempt().await;
+        outcome = attempt().await;
     }
-    outcome
+    outcome.map_err(|error| error.into_failure(role, url))
 }
 
 async fn has_several_addresses(url: &str) -> bool {
     let uri = url.parse::<http::Uri>().unwrap_or_default();
-    let host = uri.host().unwrap_or_default().to_owned();
-    let found = tokio::net::lookup_host((host, 0)).await;
-    found.is_ok_and(|addresses| addresses.count() > 1)
+    let found = net_util::connect::resolve(uri.host().unwrap_or_default(), 0).await;
+    found.is_ok_and(|addresses| addresses.len() > 1)
 }
 
 async fn check_once(
@@ -54,9 +85,10 @@ async fn check_once(
     url: &str,
     token: &str,
     applicant: Option<&Applicant>,
-) -> Result<Verdict, PreflightFailure> {
+) -> Result<Verdict, CheckError> {
     if let Some(token) = role.pre_shared_token() {
-        return check_pre_shared(role, url, &token, applicant).await;
+        let checked = pre_shared::check(url, role.token_role(), &token, applicant).await;
+        return checked.map_err(CheckError::PreShared);
     }
     match tokio::time::timeout(TIMEOUT, verify(role, url, token)).await {
         Ok(Ok(client)) => Ok(match applicant {
@@ -66,14 +98,8 @@ async fn check_once(
             }
             None => Verdict::Unknown,
         }),
-        Ok(Err(error)) => Err(match errors::advice(&error) {
-            Some(fix) => PreflightFailure::fatal(unverified(url, &describe(&error)), fix),
-            None => PreflightFailure::fatal(describe(&error), advice(role, &error)),
-        }),
-        Err(_) => Err(PreflightFailure::fatal(
-            unverified(url, "the request timed out"),
-            "run `xebec status` on that master",
-        )),
+        Ok(Err(error)) => Err(CheckError::Generated(error)),
+        Err(_) => Err(CheckError::TimedOut),
     }
 }
 
@@ -120,16 +146,6 @@ fn advice(role: &Role, error: &anyhow::Error) -> String {
         None if !error.is::<kube::Error>() => create,
         _ => "check that this address leads to a master's API, and this machine's clock".to_owned(),
     }
-}
-
-async fn check_pre_shared(
-    role: &Role,
-    url: &str,
-    token: &PreSharedToken,
-    applicant: Option<&Applicant>,
-) -> Result<Verdict, PreflightFailure> {
-    let checked = pre_shared::check(url, role.token_role(), token, applicant).await;
-    checked.map_err(|error| pre_shared_failure(role, url, error))
 }
 
 fn pre_shared_failure(role: &Role, url: &str, error: ExchangeError) -> PreflightFailure {
@@ -194,4 +210,20 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<Client> {
         "the token is for another role"
     );
     Ok(client)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unavailable_master_is_a_reason_to_try_another_address() {
+        let why = || "no leader".to_owned();
+        let generated = |error: EnrollError| CheckError::Generated(error.into());
+        assert!(CheckError::PreShared(ExchangeError::Unavailable(why())).is_unavailable());
+        assert!(generated(EnrollError::MasterUnavailable(why())).is_unavailable());
+        assert!(!CheckError::PreShared(ExchangeError::Unreachable(why())).is_unavailable());
+        assert!(!generated(EnrollError::UnknownToken).is_unavailable());
+        assert!(!CheckError::TimedOut.is_unavailable());
+    }
 }
