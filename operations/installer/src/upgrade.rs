@@ -98,9 +98,9 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
     prepare_rollback(args, &changes).await.context(UNCHANGED)?;
     for (done, change) in changes.iter().enumerate() {
         if let Err(failure) = change.carry_out(cluster, args).await {
-            let failure = describe(&failure);
+            let (advice, failure) = (change.advice(&failure), describe(&failure));
             bail!(
-                "stopped after {done} of {} machines: {failure}\nRun the same command to resume, or `xebec upgrade --rollback` to roll back.",
+                "stopped after {done} of {} machines: {failure}\n{advice}",
                 changes.len()
             );
         }
@@ -206,16 +206,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_order_puts_the_leader_after_other_masters_and_keeps_nodes_no_newer_than_masters() {
+    fn upgrade_ends_with_the_leader_and_the_nodes_and_downgrade_ends_with_the_local_master() {
         let machines = [
             ("leader", Service::SERVER),
-            ("follower", Service::SERVER),
+            ("local", Service::SERVER),
             ("witness", Service::WITNESS),
             ("node", Service::AGENT),
         ]
         .map(|(name, service)| Machine {
             name: name.into(),
             address: [192, 0, 2, 1].into(),
+            is_local: name == "local",
             service,
             leads: name == "leader",
             has_node: false,
@@ -229,9 +230,9 @@ mod tests {
             }
         };
         for (from, to, expected) in [
-            ("a 0.4.0", "b 0.5.0", "follower witness leader node"),
-            ("b 0.5.0", "a 0.4.0", "node follower witness leader"),
-            ("b 0.5.0", "c 0.5.0", "follower witness leader node"),
+            ("a 0.4.0", "b 0.5.0", "local witness leader node"),
+            ("b 0.5.0", "a 0.4.0", "node witness leader local"),
+            ("b 0.5.0", "c 0.5.0", "local witness leader node"),
             ("b 0.5.0", "b 0.5.0", ""),
         ] {
             let changes = machines.iter().map(|machine| Change {

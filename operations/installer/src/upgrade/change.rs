@@ -17,15 +17,46 @@ pub struct Change<'a> {
     pub to: Build,
 }
 
+/// The failure of a machine whose return to its former build has failed too, or has lost its connection and may still succeed.
+#[derive(Debug, thiserror::Error)]
+#[error("{name} did not become healthy, and its return to {build} was not confirmed")]
+struct NotReverted {
+    name: String,
+    build: Build,
+}
+
 impl Change<'_> {
     /// Returns the sort key for the order in which machines are upgraded or downgraded. In an upgrade, the masters come first and the nodes
-    /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first.
-    pub fn order(&self) -> (bool, bool) {
+    /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first, and
+    /// the machine that runs the command is the last of its kind: only the newer version can resume a downgrade, because only it knows how
+    /// to convert the data.
+    pub fn order(&self) -> (bool, bool, bool) {
         let machine = self.remote.machine;
         (
-            machine.votes() == (self.to.version < self.from.version),
+            machine.votes() == self.is_downgrade(),
+            machine.is_local && self.is_downgrade(),
             machine.leads,
         )
+    }
+
+    fn is_downgrade(&self) -> bool {
+        self.to.version < self.from.version
+    }
+
+    /// Returns the advice for a user whose command has stopped at this machine because of `failure`.
+    pub fn advice(&self, failure: &anyhow::Error) -> String {
+        let resume = if self.is_downgrade() {
+            let newer = &self.from.version;
+            format!("To resume, run the same command on a machine that still has Xebec {newer}.")
+        } else {
+            "Run the same command to resume, or `xebec upgrade --rollback` to roll back.".to_owned()
+        };
+        match failure.downcast_ref() {
+            Some(NotReverted { name, .. }) => format!(
+                "If {name} stays down, first start it by hand (docs/upgrades.md#by-hand), because `xebec upgrade` needs a healthy cluster.\n{resume}"
+            ),
+            None => resume,
+        }
     }
 
     pub async fn carry_out(&self, cluster: &Cluster, args: &Options) -> Result<()> {
@@ -36,9 +67,7 @@ impl Change<'_> {
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
-        let conversion = version::conversion(&self.from.version, &self.to.version)
-            .filter(|_| self.remote.machine.votes());
-        let switch = ["switch", conversion.unwrap_or_default()];
+        let switch = ["switch", self.conversion(&self.from, &self.to)];
         if let Err(failure) = self.restart(&switch, &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {}\n{log}", describe(&failure));
@@ -48,10 +77,10 @@ impl Change<'_> {
                     self.to,
                     self.from
                 ),
-                Err(error) => error.context(format!(
-                    "{name} did not become healthy, and could not be rolled back to {}",
-                    self.from
-                )),
+                Err(error) => error.context(NotReverted {
+                    name: name.clone(),
+                    build: self.from.clone(),
+                }),
             });
         }
         // Pods also fail for reasons of their own, so this stops the upgrade and undoes nothing.
@@ -79,7 +108,16 @@ impl Change<'_> {
                 .context("restarting it could break quorum")?;
         }
         println!("{name}: rolling back to {}", self.from);
-        self.restart(&["revert"], &self.from, cluster, args).await
+        let revert = ["revert", self.conversion(&self.to, &self.from)];
+        self.restart(&revert, &self.from, cluster, args).await
+    }
+
+    /// Returns the format to which this machine's data must be converted before the build `to` replaces the build `from`, or an empty
+    /// string if the data needs no conversion.
+    fn conversion(&self, from: &Build, to: &Build) -> &'static str {
+        version::conversion(&from.version, &to.version)
+            .filter(|_| self.remote.machine.votes())
+            .unwrap_or_default()
     }
 
     /// Runs the command `step`, which restarts the service, on the machine. Then checks that the service runs `build`, becomes healthy, and
@@ -100,7 +138,7 @@ impl Change<'_> {
         };
         self.remote.run(step).await?;
         let (_, first) = until(args.timeout, is_well).await?;
-        // A start counts once its agent reports: the first release may end once while containerd starts.
+        // A start counts only once the machine's agent has reported the node's status.
         let started = until(args.timeout, async || {
             let (running, heartbeat) = is_well().await?;
             // A Node stays Ready for a while without any agent.
@@ -115,5 +153,50 @@ impl Change<'_> {
         let (running, _) = until(args.timeout, is_well).await?;
         ensure!(running == started, "its service exited after it started");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine::service::Service;
+
+    use super::health::Machine;
+    use super::*;
+
+    #[test]
+    fn advice_names_the_version_that_can_resume_and_the_machine_that_may_be_down() {
+        let machine = &Machine {
+            name: "second".into(),
+            address: [192, 0, 2, 1].into(),
+            is_local: false,
+            service: Service::SERVER,
+            leads: false,
+            has_node: false,
+            store_url: None,
+        };
+        let build = |version: &str| Build {
+            checksum: String::new(),
+            version: version.parse().unwrap(),
+        };
+        for (from, to, resume) in [
+            ("0.4.0", "0.5.0", "Run the same command to resume"),
+            (
+                "0.5.0",
+                "0.4.0",
+                "To resume, run the same command on a machine that still has Xebec 0.5.0",
+            ),
+        ] {
+            let change = Change {
+                remote: Remote { machine, ssh: "" },
+                from: build(from),
+                to: build(to),
+            };
+            assert!(change.advice(&anyhow!("unhealthy")).starts_with(resume));
+            let advice = change.advice(&anyhow!("the disk is full").context(NotReverted {
+                name: machine.name.clone(),
+                build: build(from),
+            }));
+            assert!(advice.starts_with("If second stays down") && advice.contains(resume));
+        }
     }
 }

@@ -21,6 +21,8 @@ use serde_json::Value;
 pub struct Machine {
     pub name: String,
     pub address: IpAddr,
+    /// Whether this is the machine on which the command runs.
+    pub is_local: bool,
     pub service: Service,
     pub leads: bool,
     pub has_node: bool,
@@ -36,8 +38,10 @@ impl Machine {
 
     fn of_witness(member: member::Member) -> Result<Self> {
         let address = member.peer_urls.iter().find_map(|url| socket_address(url));
+        let address = address.context("the witness has no address")?.ip();
         Ok(Self {
-            address: address.context("the witness has no address")?.ip(),
+            address,
+            is_local: machine::has_address(address),
             name: member.name,
             service: Service::WITNESS,
             leads: false,
@@ -79,10 +83,12 @@ impl Cluster {
                 )
             })?;
             masters.push((member.name.clone(), args.client_of(&url).await?));
+            let address = socket_address(&url)
+                .context("a master has no address")?
+                .ip();
             machines.push(Machine {
-                address: socket_address(&url)
-                    .context("a master has no address")?
-                    .ip(),
+                address,
+                is_local: machine::has_address(address),
                 service: Service::SERVER,
                 leads: member.leads,
                 has_node: nodes
@@ -95,9 +101,11 @@ impl Cluster {
         }
         for node in nodes {
             let name = node.name_any();
+            let address =
+                address_of(&node).with_context(|| format!("the node {name} has no InternalIP"))?;
             machines.push(Machine {
-                address: address_of(&node)
-                    .with_context(|| format!("the node {name} has no InternalIP"))?,
+                address,
+                is_local: machine::has_address(address),
                 name,
                 service: Service::AGENT,
                 leads: false,

@@ -75,7 +75,7 @@ impl Remote<'_> {
             "exec $([ $(id -u) = 0 ] || echo sudo -n) sh -c {}",
             words.join(" ")
         );
-        if !machine::has_address(self.machine.address) {
+        if !self.machine.is_local {
             line = format!(
                 "exec {} {} {}",
                 with_keepalive(self.ssh),
@@ -163,6 +163,9 @@ impl Remote<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+    use std::process::Output;
+
     use super::*;
 
     const SYSTEMCTL: &str = r#"systemctl() {
@@ -172,6 +175,51 @@ mod tests {
         *) echo "$1" >>calls ;;
         esac
     }"#;
+
+    /// A shell that stands in for the running service, on a machine whose `systemctl` records its calls in the file `calls`.
+    struct Service {
+        process: std::process::Child,
+        directory: PathBuf,
+        /// Shell functions that replace further programs of the machine.
+        functions: &'static str,
+    }
+
+    impl Service {
+        /// Starts a service that has `data_dir` and the lock file of `store` open. The steps run in `directory`.
+        fn start(directory: &Path, data_dir: &Path, store: &Path) -> Self {
+            let process = std::process::Command::new("sh")
+                .args(["-c", "read -r line"])
+                .stdin(Stdio::piped())
+                .stdout(File::open(data_dir).unwrap())
+                .stderr(File::create(store.join("LOCK")).unwrap())
+                .spawn()
+                .unwrap();
+            let directory = directory.to_owned();
+            Self {
+                process,
+                directory,
+                functions: "",
+            }
+        }
+
+        fn run(&self, step: [&str; 2]) -> Output {
+            let script = format!("{SYSTEMCTL}\n{}\n{STEPS}", self.functions);
+            std::process::Command::new("sh")
+                .args(["-c", &script, "xebec", "server"])
+                .args(step)
+                .env("SERVICE", self.process.id().to_string())
+                .current_dir(&self.directory)
+                .output()
+                .unwrap()
+        }
+    }
+
+    impl Drop for Service {
+        fn drop(&mut self) {
+            // Waiting closes the shell's input, which ends it.
+            let _ = self.process.wait();
+        }
+    }
 
     #[test]
     fn keepalive_options_are_added_only_to_openssh_commands() {
@@ -197,21 +245,8 @@ mod tests {
             if !store.starts_with(&server) {
                 std::os::unix::fs::symlink(&store, server.join("store")).unwrap();
             }
-            let mut service = std::process::Command::new("sh")
-                .args(["-c", "read -r line"])
-                .stdin(Stdio::piped())
-                .stdout(File::open(path.join("data")).unwrap())
-                .stderr(File::create(store.join("LOCK")).unwrap())
-                .spawn()
-                .unwrap();
-            let step = std::process::Command::new("sh")
-                .args(["-c", &format!("{SYSTEMCTL}\n{STEPS}")])
-                .args(["xebec", "server", "snapshot", "https://127.0.0.1:2379"])
-                .env("SERVICE", service.id().to_string())
-                .current_dir(&path)
-                .output();
-            service.wait().unwrap();
-            let step = step.unwrap();
+            let service = Service::start(&path, &path.join("data"), &store);
+            let step = service.run(["snapshot", "https://127.0.0.1:2379"]);
             assert!(step.status.success(), "{step:?}");
             let printed = String::from_utf8(step.stdout).unwrap();
             let file = Path::new(printed.trim());
@@ -237,20 +272,8 @@ mod tests {
                 std::fs::write(path.join(file), content).unwrap();
             }
             let store = path.join("fast disk");
-            let mut service = std::process::Command::new("sh")
-                .args(["-c", "read -r line"])
-                .stdin(Stdio::piped())
-                .stderr(File::create(store.join("LOCK")).unwrap())
-                .spawn()
-                .unwrap();
-            let step = std::process::Command::new("sh")
-                .args(["-c", &format!("{SYSTEMCTL}\n{STEPS}")])
-                .args(["xebec", "server", "switch", "0.4"])
-                .env("SERVICE", service.id().to_string())
-                .current_dir(&path)
-                .status();
-            service.wait().unwrap();
-            assert_eq!(step.unwrap().code(), Some(status));
+            let step = Service::start(&path, &path, &store).run(["switch", "0.4"]);
+            assert_eq!(step.status.code(), Some(status));
             let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
             let converted = format!("--to 0.4 --data-dir {}", store.display());
             assert_eq!(
@@ -258,6 +281,70 @@ mod tests {
                 ["stop", &converted, "daemon-reload", "restart"]
             );
             assert_eq!(read("xebec"), installed);
+        }
+    }
+
+    /// A failing `install` stands for the full disk.
+    #[test]
+    fn failed_switch_is_reverted_on_a_full_disk_and_leaves_no_partial_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        std::fs::create_dir(path.join("xebec.staged")).unwrap();
+        std::fs::write(path.join("xebec"), "newer").unwrap();
+        std::fs::write(path.join("xebec.staged/before"), "older").unwrap();
+        let mut service = Service::start(&path, &path, &path);
+        service.functions = r#"install() { echo half >"$4"; return 1; }"#;
+
+        // The second call finds the binary in place already.
+        for _ in 0..2 {
+            let step = service.run(["revert", ""]);
+            assert!(step.status.success(), "{step:?}");
+            assert_eq!(std::fs::read(path.join("xebec")).unwrap(), b"older");
+        }
+        assert!(!service.run(["keep", ""]).status.success());
+        for name in ["xebec.part", "xebec.previous.part", "xebec.previous"] {
+            assert!(!path.join(name).exists(), "{name}");
+        }
+    }
+
+    #[test]
+    fn failed_upgrade_converts_the_data_back_only_if_the_new_version_has_rewritten_store_json() {
+        // The format after the switch, the conversion's exit status, whether the conversion runs, and whether the new binary stays.
+        for (format, status, converts, stays) in [
+            ("2", 1, false, false),
+            ("3", 0, true, false),
+            ("3", 1, true, true),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().canonicalize().unwrap();
+            let (staged, store) = (path.join("xebec.staged"), path.join("fast disk"));
+            let newer = format!("#!/bin/sh\necho \"$*\" >>calls; echo done && exit {status}");
+            for (file, content) in [
+                (path.join("xebec"), "older"),
+                (staged.join("new"), newer.as_str()),
+                (store.join("store.json"), "2"),
+            ] {
+                std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+                std::fs::write(file, content).unwrap();
+            }
+            // A file that this process has written may still be open in a child of another test, and could then not be run.
+            let mut install = std::process::Command::new("install");
+            let installed = install.args(["new", "xebec"]).current_dir(&staged).status();
+            assert!(installed.unwrap().success());
+            let mut service = Service::start(&path, &path, &store);
+            // All output fails, as it does after the connection has broken.
+            service.functions = "exec >/dev/full 2>&1";
+            assert!(service.run(["switch", ""]).status.success());
+            std::fs::remove_file(path.join("calls")).unwrap();
+            std::fs::write(store.join("store.json"), format).unwrap();
+
+            assert_eq!(service.run(["revert", "0.4"]).status.success(), !stays);
+            let converted = format!("convert-data --to 0.4 --data-dir {}\n", store.display());
+            let converted = if converts { converted.as_str() } else { "" };
+            let calls = std::fs::read_to_string(path.join("calls")).unwrap();
+            assert_eq!(calls, format!("stop\n{converted}daemon-reload\nrestart\n"));
+            let installed = std::fs::read(path.join("xebec")).unwrap();
+            assert_eq!(installed == newer.as_bytes(), stays);
         }
     }
 }

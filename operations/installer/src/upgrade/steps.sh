@@ -5,14 +5,30 @@ umask 022
 unit=xebec-$1 step=$2 argument=${3-}
 
 fail() { echo "$*" >&2; exit 1; }
+# Runs a program without letting it write to the connection, which may have broken.
+quietly() { said=$("$@" 2>&1) || fail "$said"; }
 property() { systemctl show --value --property "$1" "$unit"; }
 # Checksum and version of a binary.
 describe() { version=$("$1" --version) && echo "$(sha256sum <"$1" | cut -d ' ' -f 1) ${version#xebec }"; }
 # Whole or not at all, also if power fails.
-put() { install -m 755 "$1" "$2.part" && sync "$2.part" && mv "$2.part" "$2"; }
+put() {
+    rm -f "$2.part"
+    { install -m 755 "$1" "$2.part" && sync "$2.part" && mv "$2.part" "$2"; } || { rm -f "$2.part"; return 1; }
+}
+# Like put, but by a hard link where that is possible, which works on a full disk.
+place() {
+    [ "$(stat -L -c %d:%i "$1")" != "$(stat -L -c %d:%i "$2" 2>/dev/null)" ] || return 0
+    { ln -fL "$1" "$2.part" 2>/dev/null && sync "$2.part" && mv "$2.part" "$2"; } || put "$1" "$2"
+}
 restart() {
     systemctl daemon-reload
     systemctl restart --no-block "$unit"
+}
+stop() {
+    # Whatever fails from here on, the service must not stay stopped.
+    trap restart EXIT
+    trap 'exit 1' INT TERM
+    systemctl stop "$unit"
 }
 
 command -v systemctl >/dev/null || fail "this machine has no systemd: upgrade it by running \`xebec install $1\` of the new version there"
@@ -20,6 +36,15 @@ program=$(property ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 [ -n "$program" ] || fail "there is no service $unit"
 process=/proc/$(property MainPID)
 staged=$program.staged
+
+# These steps go on if their connection breaks, so each must wait for the end of the one before.
+case $step in
+switch | revert | clear)
+    trap '' HUP PIPE
+    exec 9<"${program%/*}"
+    flock 9
+    ;;
+esac
 
 case $step in
 lock)
@@ -31,7 +56,7 @@ running)
     echo "$(property InvocationID) $found"
     ;;
 stage)
-    rm -rf "$staged"
+    flock "${program%/*}" rm -rf "$staged"
     mkdir "$staged"
     cd "$staged"
     cat >"new.$argument"
@@ -64,35 +89,44 @@ keep)
     put "$process/exe" "$program.previous"
     ;;
 switch)
-    put "$process/exe" "$staged/before"
-    if [ -n "$argument" ]; then
-        # The directory has any name if the data directory only links to it.
-        store=$(readlink "$process"/fd/* | sed -n 's,/LOCK$,,p' | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done)
-        [ -n "$store" ] || fail "$unit has no datastore open"
-        # Whatever fails from here on, the service must not stay stopped.
-        trap restart EXIT
-        trap 'exit 1' HUP INT PIPE TERM
-        systemctl stop "$unit"
-        "$staged/before" convert-data --to "$argument" --data-dir "$store"
+    place "$process/exe" "$staged/before"
+    # The directory has any name if the data directory only links to it.
+    store=$(readlink "$process"/fd/* | sed -n 's,/LOCK$,,p' | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done)
+    if [ -n "$store" ]; then
+        echo "$store" >"$staged/store"
+        cat "$store/store.json" >"$staged/store.json"
     fi
-    if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" 2>/dev/null; then
-        dpkg --install "$staged/new.deb"
-    elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program"; then
-        rpm --upgrade --oldpackage --replacepkgs "$staged/new.rpm"
+    if [ -n "$argument" ]; then
+        [ -n "$store" ] || fail "$unit has no datastore open"
+        stop
+        quietly "$staged/before" convert-data --to "$argument" --data-dir "$store"
+    fi
+    if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" >/dev/null 2>&1; then
+        quietly dpkg --install "$staged/new.deb"
+    elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program" >/dev/null; then
+        quietly rpm --upgrade --oldpackage --replacepkgs "$staged/new.rpm"
     else
-        put "$staged/xebec" "$program"
+        place "$staged/xebec" "$program"
     fi
     trap - EXIT
     restart
     ;;
 revert)
-    put "$staged/before" "$program"
+    if [ -n "$argument" ] && [ -f "$staged/store" ]; then
+        store=$(cat "$staged/store")
+        stop
+        # The new version may be unable to run. It is needed only if it has rewritten store.json, which names the data's format.
+        [ "$(cat "$store/store.json")" = "$(cat "$staged/store.json")" ] ||
+            quietly "$staged/xebec" convert-data --to "$argument" --data-dir "$store"
+    fi
+    place "$staged/before" "$program"
+    trap - EXIT
     restart
     ;;
 log)
     journalctl --identifier=xebec --lines=8 --output=cat --no-pager
     ;;
 clear)
-    rm -rf "$staged"
+    rm -rf "$staged" "$program.part" "$program.previous.part"
     ;;
 esac
