@@ -53,11 +53,11 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
         }
         RecoveryCommand::Rejoin { join, token } => rejoin(&find()?, join, parse(token)?).await?,
     }
-    if find()?.is_service() {
-        println!("This master is ready.")
-    } else {
-        println!("Start `xebec server` with its usual flags.")
+    let master = find()?;
+    if master.is_service() {
+        return installer::install::greet(&ClusterAccess::at(&master.data_dir), None);
     }
+    println!("Start `xebec server` with its usual flags.");
     Ok(())
 }
 

@@ -25,6 +25,8 @@ use crate::{Role, check};
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
 const TOKEN: &str = "XEBEC_TOKEN=";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a service that has started is given to pass its health checks.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
 const STATE_POLL: Duration = Duration::from_secs(1);
 /// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
@@ -129,17 +131,34 @@ async fn activate(args: &Options, changed: bool) -> Result<()> {
 }
 
 async fn report_success(args: &Options) -> Result<()> {
-    match args.role.service {
-        Service::SERVER => greet(args).await,
-        Service::WITNESS => {
-            println!("This witness has joined; `xebec status` on a master shows it.");
-            Ok(())
-        }
-        _ => {
-            println!("This node has joined; `kubectl get nodes` shows it.");
-            Ok(())
-        }
+    let cluster = ClusterAccess::at(&args.role.data_dir);
+    if args.role.service == Service::SERVER {
+        wait_for_own_node(args, &cluster).await?;
     }
+    for problem in lasting_problems(&cluster).await {
+        println!("Not healthy yet: {problem}");
+    }
+    match args.role.service {
+        Service::SERVER => greet(&cluster, args.kubeconfig_copy.clone())?,
+        Service::WITNESS => {
+            println!("This witness has joined; `xebec status` on a master shows it.")
+        }
+        _ => println!("This node has joined; `kubectl get nodes` shows it."),
+    }
+    Ok(())
+}
+
+/// Waits until this machine's health checks pass, and returns the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail the
+/// installation, because some last until a later step, such as the installation of a network plugin.
+async fn lasting_problems(cluster: &ClusterAccess) -> Vec<String> {
+    let mut problems = Vec::new();
+    let healthy = poll::until(HEALTH_TIMEOUT, async || {
+        problems = status::local_problems(cluster).await;
+        ensure!(problems.is_empty());
+        Ok(())
+    });
+    let _ = healthy.await;
+    problems
 }
 
 fn refuse_what_cannot_be(args: &Options) -> Result<()> {
@@ -298,8 +317,8 @@ pub async fn start(service: Service) -> Result<()> {
     )
 }
 
-async fn greet(args: &Options) -> Result<()> {
-    let cluster = ClusterAccess::at(&args.role.data_dir);
+/// Waits until this master's Node is Ready, if it has one.
+async fn wait_for_own_node(args: &Options, cluster: &ClusterAccess) -> Result<()> {
     if args.role.node.is_some() {
         let name = args
             .role
@@ -323,9 +342,13 @@ async fn greet(args: &Options) -> Result<()> {
         })
         .await?;
     }
+    Ok(())
+}
+
+/// Announces that this master is ready, gives root a kubeconfig, and shows how to use kubectl. `copy` is the file of `--write-kubeconfig`.
+pub fn greet(cluster: &ClusterAccess, copy: Option<PathBuf>) -> Result<()> {
     println!("This master is ready.\n");
     let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?);
-    let copy = args.kubeconfig_copy.clone();
     if let Some(file) = copy.or_else(|| (!is_default).then(|| cluster.path())) {
         println!("  export KUBECONFIG={}", file.display());
     }

@@ -53,6 +53,10 @@ impl Reader {
         let lines = block(README, "Add machines", number)?;
         self.token = self.lines(master, &lines[..1])?;
         self.lines(new, &lines[1..])?;
+        // The command fails for a cluster of two masters, which has no redundancy.
+        let status = new.run("xebec status || true")?;
+        let is_problem_of_a_node = |line: &str| line.starts_with("node ");
+        ensure!(!status.lines().any(is_problem_of_a_node), "{status}");
         new.run("! grep -r K10 /etc/xebec").map(drop)
     }
 }

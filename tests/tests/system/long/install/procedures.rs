@@ -163,7 +163,7 @@ fn restore_elsewhere(
     )?;
     operator.follow(new, BACKUPS, "On another machine", 0)?;
     contains(
-        &new.kubectl("get secret kept -o 'jsonpath={.data.k}'")?,
+        &new.run("kubectl get secret kept -o 'jsonpath={.data.k}'")?,
         "dg==",
     )?;
     eventually("the master that is left over stops", WAIT_TIMEOUT, || {
