@@ -1,5 +1,7 @@
 //! Formats errors as one human-readable line.
 
+use std::io;
+
 /// Formats an error like `{error:#}`, but prints each cause once, and describes an error of the Kubernetes client in plain words.
 pub fn describe(error: &anyhow::Error) -> String {
     let mut parts = Vec::new();
@@ -17,7 +19,18 @@ pub fn describe(error: &anyhow::Error) -> String {
 
 /// Returns the advice that applies to `error` whichever command has failed with it, if there is any.
 pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
-    let is_unavailable = error.chain().any(|cause| {
+    let mut io_errors = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
+    if io_errors.any(|error| error.kind() == io::ErrorKind::StorageFull) {
+        return Some("free some space on that disk, and run the command again");
+    }
+    is_unavailable(error).then_some(node::UNAVAILABLE_FIX)
+}
+
+/// Returns whether `error` was caused by a master that responds but cannot use its datastore, as when the cluster has no quorum.
+pub fn is_unavailable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
         cause
             .downcast_ref::<kube::Error>()
             .is_some_and(node::is_unavailable)
@@ -25,8 +38,7 @@ pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
                 cause.downcast_ref::<node::EnrollError>(),
                 Some(node::EnrollError::MasterUnavailable(_))
             )
-    });
-    is_unavailable.then_some(node::UNAVAILABLE_FIX)
+    })
 }
 
 /// Whether the API has denied the caller a permission.
@@ -49,6 +61,14 @@ mod tests {
             let error = anyhow::Error::from(error).context("cannot list");
             assert_eq!(advice(&error).is_some(), is_advised, "{code}");
         }
+    }
+
+    #[test]
+    fn command_that_fails_on_a_full_disk_advises_freeing_space() {
+        let full = std::fs::write("/dev/full", "x").unwrap_err();
+        let error = anyhow::Error::from(full).context("cannot keep a copy");
+        assert!(advice(&error).unwrap().starts_with("free some space"));
+        assert_eq!(advice(&io::Error::other("broken").into()), None);
     }
 
     /// Checks that errors of the Kubernetes client are described without debug text. It uses the client's real errors, so it fails if a new

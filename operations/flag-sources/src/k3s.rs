@@ -384,8 +384,9 @@ impl<'c> Translation<'c> {
         } else {
             Some(origin.to_string())
         };
-        self.line
-            .sources
-            .extend(source.map(|source| (name.to_owned(), source)));
+        match source {
+            Some(source) => self.line.sources.insert(name.to_owned(), source),
+            None => self.line.sources.remove(name),
+        };
     }
 }

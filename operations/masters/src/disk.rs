@@ -17,6 +17,9 @@ const STALE_AFTER: Duration = Duration::from_secs(8);
 /// period.
 const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
+/// The number of free inodes at which a disk no longer counts as low on them.
+const ENOUGH_INODES: u64 = 320;
+
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
     --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
 const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for three \
@@ -85,7 +88,7 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
         return None;
     }
     let inodes = match disk.free_inodes {
-        u64::MAX => String::new(),
+        ENOUGH_INODES.. => String::new(),
         inodes => format!(", {inodes} inodes"),
     };
     let effect = match (disk.is_waiting, disk.blocks_writes) {
@@ -100,8 +103,9 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
             "the disk of {path} is full ({} MiB{inodes} free): {effect}",
             disk.free_bytes >> 20
         ),
-        "delete files on it, or the pods that fill it, until 80 MiB and 320 inodes are free"
-            .to_owned(),
+        format!(
+            "delete files on it, or the pods that fill it, until 80 MiB and {ENOUGH_INODES} inodes are free"
+        ),
     ))
 }
 
@@ -188,6 +192,7 @@ mod tests {
             |d| d.is_low = true,
             "(0 MiB, 0 inodes free): this master has stepped down",
         );
+        says(|d| (d.is_low, d.free_inodes) = (true, 5000), "(0 MiB free)");
         says(
             |d| (d.is_low, d.blocks_writes) = (true, true),
             "the store is out of space",

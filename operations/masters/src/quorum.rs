@@ -7,6 +7,8 @@ use raft_store::{Leadership, Store};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::redundancy::lacks_space;
+
 /// The usual duration of an election. A longer wait for a quorum is explained to the operator.
 const ELECTION: Duration = Duration::from_secs(3);
 /// While a master waits for a quorum, only one in this many of its explanations for the wait is logged.
@@ -34,12 +36,19 @@ async fn explain(store: &Store, check: &Check) {
         let (members, status) = (store.health().members, store.status());
         let voters = Vec::from_iter(members.iter().filter(|member| store.has_vote(member.id)));
         let responding = voters.iter().filter(|member| member.responds).count();
-        let (cause, fix) = explanation(
-            status.leader.is_some(),
-            store.awaits_move(),
-            responding,
-            voters.len(),
-        );
+        let own = members.iter().find(|member| member.id == status.member_id);
+        let shortage = own
+            .filter(|own| own.missing_bytes > 0)
+            .map(|own| lacks_space(own.missing_bytes));
+        let (cause, fix) = match &shortage {
+            Some(problem) => (problem.cause.as_str(), problem.fix.as_str()),
+            None => explanation(
+                status.leader.is_some(),
+                store.awaits_move(),
+                responding,
+                voters.len(),
+            ),
+        };
         check.fail_with_fix(cause, fix);
         if round % LOG_EVERY == 2 {
             let others = status

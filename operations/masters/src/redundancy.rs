@@ -160,6 +160,18 @@ fn diverged(old_data: &Path) -> Problem {
     )
 }
 
+/// Returns the problem of a member whose disk lacks `missing_bytes` for a snapshot from the leader.
+pub(crate) fn lacks_space(missing_bytes: u64) -> Problem {
+    problem(
+        "space",
+        "it waits for disk space to take the leader's data",
+        &format!(
+            "free at least {} MiB more on the disk of its data directory",
+            missing_bytes.div_ceil(1 << 20)
+        ),
+    )
+}
+
 /// Returns the most serious problem that keeps this member from reliably contributing to a quorum, if there is one.
 fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
     let round_trip = member.round_trip.unwrap_or_default();
@@ -168,14 +180,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         .iter()
         .find(|repair| repair.finished_unix_seconds.is_none());
     Some(if member.responds && member.missing_bytes > 0 {
-        problem(
-            "space",
-            "it waits for disk space to take the leader's data",
-            &format!(
-                "free at least {} MiB more on the disk of its data directory",
-                member.missing_bytes.div_ceil(1 << 20)
-            ),
-        )
+        lacks_space(member.missing_bytes)
     } else if let Some(repair) = unfinished {
         problem(
             "repair",

@@ -41,7 +41,7 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     drop(current);
     let aside = staging::copy_aside(server, STORE)?;
     let current = StoppedMember::open_accepting_loss(&store)?;
-    let (own, formers) = (current.own(), formers(&current)?);
+    let (own, formers) = (current.own(), former_clusters(&current)?);
     rejoin::cancel(server)?;
     init_new_cluster(current, own, &formers, 0, Vec::new())?;
     Ok(aside)
@@ -57,7 +57,7 @@ pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
     {
         bundle.add_root_keys(server)?;
     }
-    let formers = formers(&restored)?;
+    let formers = former_clusters(&restored)?;
     // The first is the restored member itself. An import has no second.
     let original = formers.get(1).filter(|original| !original.had(&own));
     if original.is_some() {
@@ -243,8 +243,8 @@ impl Restore {
         fencing::refuse_reset(&self.server, current.cluster_id())?;
         refuse_clone(&current.own())?;
         let restored = StoppedMember::open(&self.staging.path().join(STORE))?;
-        let mut all = formers(&restored)?;
-        all.extend(formers(current)?);
+        let mut all = former_clusters(&restored)?;
+        all.extend(former_clusters(current)?);
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
@@ -282,7 +282,7 @@ pub(super) fn only_member(store: &Path) -> RestoreOptions {
 
 /// Returns the ids and members of up to two clusters: the cluster that the stopped member's data belongs to, and the earlier cluster from
 /// which that one was restored, if any.
-fn formers(member: &StoppedMember) -> Result<Vec<Former>> {
+fn former_clusters(member: &StoppedMember) -> Result<Vec<Former>> {
     let record = member.get(record::KEY)?;
     let record: Option<Record> = record.and_then(|json| serde_json::from_slice(&json).ok());
     let own = (member.cluster_id(), member.members());

@@ -175,7 +175,8 @@ impl Master {
             Err(error) => {
                 let cause = error.root_cause();
                 let fix = format!(
-                    "run `xebec status` on it; if it is permanently lost, run `xebec member remove {id}`"
+                    "run `xebec status` on it; if it is permanently lost, run `xebec member remove {id}` while a majority of the \
+                     masters runs, or else see docs/disaster-recovery.md"
                 );
                 return problems.add(&who, format_args!("does not respond: {cause}. Fix: {fix}"));
             }

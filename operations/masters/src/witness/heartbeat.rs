@@ -65,8 +65,8 @@ impl Heartbeat {
             }
             match self.beat().await {
                 Ok(()) if !self.store.is_witness(self.id) => quorum.fail_with_fix(
-                    "a master of version 0.2 has made this witness an ordinary member, which keeps leadership",
-                    format_args!("upgrade that master, then {JOIN_AGAIN}"),
+                    "the store lists this witness as an ordinary member, which keeps leadership",
+                    JOIN_AGAIN,
                 ),
                 Ok(()) if self.store.has_vote(self.id) => quorum.pass(),
                 Ok(()) => quorum.pending("this witness has no vote yet"),

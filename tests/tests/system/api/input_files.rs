@@ -116,6 +116,17 @@ fn store_and_its_client_read_input_files_with_a_byte_order_mark_and_crlf_in_ever
 }
 
 #[test]
+fn error_for_an_invalid_flag_does_not_blame_the_configuration_file() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    std::fs::write(directory.path().join("right.yaml"), "tls-san: [a.example]")?;
+    let line = "server --config right.yaml --data-dir data --tls-san bücher.example";
+    let error = run(&mut in_folder(directory.path(), line)?, "")?.stderr;
+    contains(&error, "--tls-san")?;
+    ensure!(!error.contains("was set by"), "{error}");
+    Ok(())
+}
+
+#[test]
 fn error_for_an_invalid_configuration_value_names_its_key() -> Result<()> {
     let directory = tempfile::tempdir()?;
     Certificates::write(directory.path())?;
