@@ -82,7 +82,7 @@ async fn run_once(
             settings::apply(&settings, &mut config);
             joined = Some((enrolled, settings));
         }
-        settings::apply_masters(&mut config);
+        let masters_settings = settings::apply_masters(&mut config);
         let listeners = server::bind(&config).await?;
         let agent = Agent::start(config, joined, tasks.clone())?;
         let run = async {
@@ -91,7 +91,7 @@ async fn run_once(
         };
         tokio::select! {
             outcome = run => outcome,
-            () = settings::outdated(&agent.config) => Ok(()),
+            () = settings::outdated(&agent.config, masters_settings) => Ok(()),
         }
     };
     let outcome = tokio::select! {

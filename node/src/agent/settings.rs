@@ -5,6 +5,8 @@ use std::time::Duration;
 use cluster_settings::ClusterSettings;
 use node_core::config::AgentConfig;
 
+use crate::enroll::settings::needs_restart;
+
 /// How often a node checks again for an address of its own, while it has none in one of the cluster's IP families.
 const ADDRESS_POLL: Duration = Duration::from_secs(2);
 
@@ -24,12 +26,11 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     }
 }
 
-/// If the agent runs on a master, copies that master's current cluster settings into the agent's configuration.
-pub(super) fn apply_masters(config: &mut AgentConfig) {
-    let settings = config.settings.as_mut();
-    if let Some(settings) = settings.map(|settings| settings.borrow_and_update().clone()) {
-        apply(&settings, config);
-    }
+/// If the agent runs on a master, copies that master's current cluster settings into the agent's configuration, and returns them.
+pub(super) fn apply_masters(config: &mut AgentConfig) -> Option<ClusterSettings> {
+    let settings = config.settings.as_ref()?.borrow().clone();
+    apply(&settings, config);
+    Some(settings)
 }
 
 fn lacks_family(config: &AgentConfig) -> bool {
@@ -40,10 +41,14 @@ fn lacks_family(config: &AgentConfig) -> bool {
     })
 }
 
-/// Waits until the agent's configuration is outdated, so that the agent must restart. That happens when the cluster's settings change on
-/// the master that runs this agent, or when the machine gains an address in an IP family for which it had none.
-pub(super) async fn outdated(config: &AgentConfig) {
-    let changed = async { config.settings.clone()?.changed().await.ok() };
+/// Waits until the agent's configuration is outdated, so that the agent must restart. That happens when the master that runs this agent
+/// no longer has the settings `in_use`, or when the machine gains an address in an IP family for which it had none.
+pub(super) async fn outdated(config: &AgentConfig, in_use: Option<ClusterSettings>) {
+    let changed = async {
+        let (mut current, in_use) = config.settings.clone().zip(in_use)?;
+        let changed = current.wait_for(|new| needs_restart(&in_use, new)).await;
+        changed.map(drop).ok()
+    };
     let address = async {
         while lacks_family(config) {
             tokio::time::sleep(ADDRESS_POLL).await;

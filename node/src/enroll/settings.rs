@@ -78,7 +78,7 @@ impl Enrolled {
         }
     }
 
-    /// Keeps the CA and the settings on the disk in sync with the cluster. Settings that differ from `in_use` restart the agent.
+    /// Keeps the CA and the settings on the disk in sync with the cluster. It restarts the agent if `in_use` becomes outdated.
     pub(crate) async fn follow_settings(
         self,
         client: Client,
@@ -92,7 +92,7 @@ impl Enrolled {
         while let Some(map) = &latest {
             let outcome = self.store(map);
             check.record(&outcome);
-            if matches!(&outcome, Ok(Some(settings)) if *settings != in_use) {
+            if matches!(&outcome, Ok(Some(settings)) if needs_restart(&in_use, settings)) {
                 tracing::info!("the cluster's settings have changed: restarting the agent");
                 return tasks.end(Ok(())).await;
             }
@@ -120,5 +120,41 @@ impl Enrolled {
             self.files.write_settings(new)?;
         }
         Ok(settings)
+    }
+}
+
+/// Returns whether an agent that has started with the settings `in_use` must restart to apply `new`. It need not for the settings that only
+/// masters read.
+pub(crate) fn needs_restart(in_use: &ClusterSettings, new: &ClusterSettings) -> bool {
+    let for_agents = ClusterSettings {
+        node_ports: in_use.node_ports.clone(),
+        load_balancer_pool: in_use.load_balancer_pool.clone(),
+        api_vip: in_use.api_vip,
+        cron_time_zone: in_use.cron_time_zone.clone(),
+        ..new.clone()
+    };
+    for_agents != *in_use
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_settings::Values;
+
+    use super::*;
+
+    #[test]
+    fn agent_restarts_only_for_settings_that_it_reads() {
+        let settings = |values| ClusterSettings::new(&values, false).unwrap();
+        let in_use = settings(Values::new());
+        for (flag, value, restarts) in [
+            ("cronjob-time-zone", "Europe/Paris", false),
+            ("service-node-port-range", "20000-21000", false),
+            ("network-backend", "none", true),
+            ("disable-network-policy", "true", true),
+        ] {
+            let new = settings(Values::from([(flag.to_owned(), value.to_owned())]));
+            assert_ne!(new, in_use, "{flag}");
+            assert_eq!(needs_restart(&in_use, &new), restarts, "{flag}");
+        }
     }
 }

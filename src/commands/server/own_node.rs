@@ -74,12 +74,11 @@ pub(super) fn start(
     Ok(Some(spawn(args, resolved, config, &stop)))
 }
 
-/// Forwards changes of the cluster's settings to the agent. Unchanged settings are not sent, because each change restarts the agent.
+/// Forwards changes of the cluster's settings to the agent.
 async fn forward(mut from: Current, to: watch::Sender<ClusterSettings>) {
     from.mark_changed();
     while from.changed().await.is_ok() {
-        let new = from.borrow_and_update().clone();
-        to.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+        to.send_replace(from.borrow_and_update().clone());
     }
 }
 
