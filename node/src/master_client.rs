@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn unavailable_master_is_retried_for_seconds_however_long_it_holds_each_request() {
+    async fn retries_of_an_unavailable_master_end_within_seconds_even_if_it_responds_slowly() {
         for (held_seconds, least, most) in [(0, 4, 10), (7, 7, 7)] {
             let master = tower::service_fn(move |_: Request<Body>| async move {
                 tokio::time::sleep(Duration::from_secs(held_seconds)).await;

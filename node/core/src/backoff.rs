@@ -10,11 +10,12 @@ use k8s_openapi::jiff;
 pub(crate) const INITIAL: SignedDuration = SignedDuration::from_secs(10);
 /// The longest delay of the backoff.
 pub const MAX: SignedDuration = SignedDuration::from_secs(300);
+const DELAYS: health::Backoff = health::Backoff::new(INITIAL.unsigned_abs(), MAX.unsigned_abs());
 
-/// The retry backoff of one operation that may fail repeatedly.
+/// The recent failures of one operation, from which its retry backoff follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    delay: SignedDuration,
+    failures: u32,
     updated: Timestamp,
 }
 
@@ -22,12 +23,9 @@ impl Backoff {
     /// Returns the backoff that follows `previous` when another attempt is made at `now`. `event` is the time of the failure that made the
     /// attempt necessary, such as a container's exit.
     pub fn next(previous: Option<Backoff>, event: Timestamp, now: Timestamp) -> Backoff {
-        let delay = match previous {
-            Some(b) if !b.expired(event) => (b.delay * 2).min(MAX),
-            _ => INITIAL,
-        };
+        let recent = previous.filter(|previous| !previous.expired(event));
         Backoff {
-            delay,
+            failures: recent.map_or(1, |recent| recent.failures.saturating_add(1)),
             updated: now,
         }
     }
@@ -38,13 +36,13 @@ impl Backoff {
         if self.expired(event) || event > now + INITIAL {
             return None;
         }
-        let until = event + self.delay;
+        let until = event + self.delay();
         (until > now).then_some(until)
     }
 
     /// Returns the current backoff delay.
     pub fn delay(&self) -> SignedDuration {
-        self.delay
+        SignedDuration::try_from(DELAYS.after(self.failures)).unwrap_or(MAX)
     }
 
     fn expired(&self, event: Timestamp) -> bool {

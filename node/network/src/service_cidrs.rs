@@ -54,7 +54,8 @@ impl ServiceCidrs {
     /// Lists and watches the ServiceCIDR objects forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let api = kube::Api::<ServiceCIDR>::all(client);
-        let mut events = retrying_watch(api, watcher::Config::default(), warn_once("ServiceCIDRs"));
+        let mut events =
+            retrying_watch(api, watcher::Config::default(), warn_once!("ServiceCIDRs"));
         let mut objects = BTreeMap::new();
         while let Some(event) = events.next().await {
             let is_whole = is_complete(&event);

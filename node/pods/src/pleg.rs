@@ -144,6 +144,10 @@ impl Pleg {
                 self.pods.wake(spec::uid(&pod));
             }
         }
+        // Until the API's pods are known, every pod would look orphaned, and would cost two calls to the runtime.
+        if !self.pods.is_synced() {
+            return;
+        }
         for uid in left {
             self.clean_up_orphan(uid).await;
         }

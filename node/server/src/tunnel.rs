@@ -39,8 +39,8 @@ const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum backoff after a tunnel failed to open.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The delay between attempts to open a tunnel while the master runs an older version that does not support tunnels.
-const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
+/// The delay between attempts to open a tunnel while the master refuses it.
+const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The parts of the agent that a tunnel depends on.
 pub struct Dependencies {
@@ -54,7 +54,7 @@ enum OpenError {
     #[error("{0}")]
     Unreachable(String),
     #[error("the master responded with {0}")]
-    NotOffered(StatusCode),
+    Refused(StatusCode),
 }
 
 impl OpenError {
@@ -113,9 +113,9 @@ async fn run_one(
                 }
                 backoff.next_delay()
             }
-            Err(OpenError::NotOffered(status)) => {
-                tracing::debug!(url, %status, "the master does not support tunnels");
-                UNSUPPORTED_BACKOFF
+            Err(OpenError::Refused(status)) => {
+                tracing::debug!(url, %status, "the master refused to open a tunnel");
+                REFUSED_BACKOFF
             }
             Err(error) => {
                 tracing::debug!(url, %error, "failed to open a tunnel to the master");
@@ -165,7 +165,7 @@ async fn open(config: &AgentConfig, url: &str) -> Result<Upgraded, OpenError> {
             .map_err(OpenError::unreachable),
         status @ (StatusCode::FORBIDDEN
         | StatusCode::NOT_FOUND
-        | StatusCode::METHOD_NOT_ALLOWED) => Err(OpenError::NotOffered(status)),
+        | StatusCode::METHOD_NOT_ALLOWED) => Err(OpenError::Refused(status)),
         // It lives, but is not ready.
         status => Err(OpenError::unreachable(status)),
     }

@@ -59,7 +59,7 @@ pub(super) async fn follow(
 
 async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>)) {
     let config = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
-    let mut events = retrying_watch(api, config, warn_once(&format!("the ConfigMap {NAME}")));
+    let mut events = retrying_watch(api, config, warn_once!(&format!("the ConfigMap {NAME}")));
     let mut listed = None;
     while let Some(event) = events.next().await {
         match event {

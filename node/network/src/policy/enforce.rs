@@ -136,7 +136,6 @@ impl Enforcer {
                 }
             }
             Event::Nodes(aliases) => (*self.aliases.lock(), *outage) = (Arc::new(aliases), before),
-            Event::Unsupported => drop(cluster.get_or_insert_with(|| self.saved())),
             Event::Failed(error) => {
                 let until = before.map_or(Instant::now() + RECONNECT_GRACE, |(_, until)| until);
                 *outage = Some((error.to_string(), until));

@@ -24,8 +24,6 @@ pub(crate) enum Event {
     Changes(Vec<Update>),
     /// The source addresses that nodes use besides their InternalIPs, as the watch of Nodes reports them.
     Nodes(crate::routes::NodeAliases),
-    /// The master does not serve the URL of the NetworkPolicy stream.
-    Unsupported,
     /// The stream failed, so the known state may be stale until the next snapshot.
     Failed(WatchError),
 }
@@ -93,9 +91,8 @@ impl Watch {
                 sleep(self.backoff.next_delay()).await;
             }
             self.has_tried = true;
-            self.connection = timeout(TIMEOUT, connect(&self.client)).await??;
-            let unsupported = self.connection.is_none().then_some(Event::Unsupported);
-            return Ok(unsupported.into_iter().collect());
+            self.connection = Some(timeout(TIMEOUT, connect(&self.client)).await??);
+            return Ok(Vec::new());
         };
         let Some(lines) = timeout(TIMEOUT, connection.lines.next()).await? else {
             self.connection = None;
@@ -129,18 +126,15 @@ fn read(message: Message, partial: &mut Option<State>, events: &mut Vec<Event>) 
     }
 }
 
-/// Opens the policy stream. Returns `None` if the master does not serve that route.
-async fn connect(client: &kube::Client) -> Result<Option<Connection>, WatchError> {
+/// Opens the policy stream.
+async fn connect(client: &kube::Client) -> Result<Connection, WatchError> {
     let request = http::Request::get(format!("{PATH}?watch=true")).body(Vec::new());
     let request = request.map_err(|error| Box::new(kube::Error::HttpError(error)))?;
-    match client.request_stream(request).await {
-        Ok(body) => Ok(Some(Connection {
-            lines: body.lines().ready_chunks(BATCH).boxed(),
-            partial: Some(State::default()),
-        })),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        Err(error) => Err(Box::new(error).into()),
-    }
+    let body = client.request_stream(request).await.map_err(Box::new)?;
+    Ok(Connection {
+        lines: body.lines().ready_chunks(BATCH).boxed(),
+        partial: Some(State::default()),
+    })
 }
 
 #[cfg(test)]
@@ -167,15 +161,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_404_response_means_that_the_master_does_not_support_network_policies() {
-        for (code, is_missing) in [(404, true), (403, false), (503, false)] {
+    async fn rejected_policy_watch_is_a_failure_and_never_means_that_there_are_no_policies() {
+        for code in [403, 404, 503] {
             let status = json!({"kind": "Status", "status": "Failure", "code": code});
             let event = master(vec![(code, status.to_string())]).next().await;
-            match event.unwrap() {
-                Event::Unsupported => assert!(is_missing, "{code}"),
-                Event::Failed(_) => assert!(!is_missing, "{code}"),
-                other => panic!("{other:?}"),
-            }
+            assert!(matches!(event, Some(Event::Failed(_))), "{code}: {event:?}");
         }
     }
 

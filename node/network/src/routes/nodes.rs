@@ -138,7 +138,7 @@ pub(crate) async fn watch_nodes(
     stored: &watch::Sender<Option<Published>>,
 ) {
     let api = kube::Api::<Node>::all(client);
-    let mut events = retrying_watch(api, watcher::Config::default(), warn_once("Nodes"));
+    let mut events = retrying_watch(api, watcher::Config::default(), warn_once!("Nodes"));
     let mut nodes = Nodes::new();
     while let Some(event) = events.next().await {
         let is_whole = is_complete(&event);

@@ -80,7 +80,7 @@ impl ServiceCache {
     /// Lists and watches Services and EndpointSlices forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Service>(&());
-        let report = || warn_once("Services or EndpointSlices");
+        let report = || warn_once!("Services or EndpointSlices");
         let services = kube::Api::<Service>::all_with(client.clone(), &kind);
         let services = retrying_watch(services, watcher::Config::default(), report());
         let slices = kube::Api::<EndpointSlice>::all(client);

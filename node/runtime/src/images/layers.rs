@@ -45,6 +45,7 @@ impl Layers {
         // A container that still runs shows that the power did not fail.
         if self.api.live_tasks().await?.is_empty() {
             if let Err(error) = self.api.abort_ingests("").await {
+                let error = error.message();
                 tracing::warn!(%error, "failed to remove incomplete image downloads");
             }
             self.unpack_again().await?;

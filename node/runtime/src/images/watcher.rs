@@ -25,8 +25,9 @@ const RUNTIME_RETRY: Duration = Duration::from_millis(200);
 /// pull those images.
 const INITIAL_IMPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the pause image and the archives imported, and never returns. Releases [`Hold::Images`] when pods can start. `check` fails while
-/// missing images keep them from starting, and `archives_check` while a file in the folder is not imported.
+/// Keeps the pause image and the archives of the node's image folder imported into containerd, and never returns. Releases
+/// [`Hold::Images`] when pods can start. `check` fails while missing images keep pods from starting, and `archives_check` while an archive
+/// is not imported.
 pub async fn watch(config: ImagesConfig, cri: Cri, check: Check, archives_check: Check) {
     let mut images = Images {
         importer: Importer::new(&config, Api::new(&cri)),

@@ -80,8 +80,6 @@ fn policy_rules_outlive_the_agent_and_are_restored_without_a_master() {
         client.reaches(addresses(0, 3), true);
     };
     let agent = node.start_agent();
-    agent.send(Event::Unsupported);
-    assert_eq!(tables(&node), 0, "a master of 0.2 holds no pod back");
     agent.snapshot(&[&a, &b, &c, &only_client_to_server()]);
     node.host.net.sh("nft delete table inet xebec-policy");
     is_enforced();
@@ -98,8 +96,6 @@ fn policy_rules_outlive_the_agent_and_are_restored_without_a_master() {
         .expect("removed");
     assert_eq!(tables(&node), 0);
     let agent = node.start_agent();
-    is_enforced();
-    agent.send(Event::Unsupported);
     is_enforced();
     agent.snapshot(&[]);
     assert_eq!(tables(&node), 0);
