@@ -31,9 +31,10 @@ cargo build --profile quick --locked --workspace --bin chaos
 compile -Cprofile-generate -Clink-arg=-Wl,--gc-sections
 # train BENCHMARK FLAG...
 train() {
-    # With %m, the masters of a load add their counts to one file.
-    LLVM_PROFILE_FILE=$work/$1-%m.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$@" --start "xebec=$compiled" --data-dir "$work/$1"
+    # With %p, each process creates a file of its own at its start, and fills it when it exits normally.
+    LLVM_PROFILE_FILE=$work/$1-%p.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$@" --start "xebec=$compiled" --data-dir "$work/$1"
     [ -n "$(find "$work" -maxdepth 1 -name "$1-*.profraw" -size +0)" ] || fail "the server of 'chaos bench $1' wrote no profile"
+    [ -z "$(find "$work" -maxdepth 1 -name "$1-*.profraw" -empty)" ] || fail "a server of 'chaos bench $1' ended without writing its profile"
 }
 train api --rounds 1 --only create,get,update,patch,list,bare-list,delete,watch,schedule,protobuf,custom
 train store --rounds 1 --only put-100,get-100,range-100,txn-100,watch-100 --seconds 1

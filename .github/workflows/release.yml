@@ -17,7 +17,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # Debian 12: the bundle is for the distribution that builds it.
     container: rust:1-bookworm
-    # Two builds with LTO, and the training between them.
+    # Two optimised builds, and the training between them.
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
@@ -81,7 +81,7 @@ jobs:
           path: dist
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_PACKAGES=$PWD/dist" make test-long PARTS=platforms
 
-  # Compares the binary that is published with the one that the last release published.
+  # Compares the binary that is published with the one that the last release published. If it published none, both versions are built here.
   costs:
     needs: package
     strategy:
@@ -89,9 +89,12 @@ jobs:
       matrix:
         cost: [written, instructions]
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    # Long enough to build both versions, if the last release published no binary.
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: actions/download-artifact@v4
         with:
@@ -101,11 +104,24 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          last=$(sed -n 's/^## \(.*\) (commit .*)$/\1/p' CHANGELOG.md | sed -n 1p)
-          gh release download "v$last" --pattern "xebec-$last-x86_64.tar.gz" --dir dist
+          read -r last commit < <(sed -n 's/^## \(.*\) (commit \(.*\))$/\1 \2/p' CHANGELOG.md)
           mkdir released new
-          tar --extract --strip-components 1 --directory released --file "dist/xebec-$last-x86_64.tar.gz"
-          tar --extract --strip-components 1 --directory new --file "dist/xebec-${GITHUB_REF_NAME#v}-x86_64.tar.gz"
+          published=$(gh release list --json tagName --jq '.[].tagName')
+          if grep -qxF "v$last" <<<"$published"; then
+            gh release download "v$last" --pattern "xebec-$last-x86_64.tar.gz" --dir dist
+            tar --extract --strip-components 1 --directory released --file "dist/xebec-$last-x86_64.tar.gz"
+            tar --extract --strip-components 1 --directory new --file "dist/xebec-${GITHUB_REF_NAME#v}-x86_64.tar.gz"
+          else
+            mkdir "$RUNNER_TEMP/last"
+            git archive "$commit" | tar --extract --directory "$RUNNER_TEMP/last"
+            build() { # build SOURCES NAME
+              sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" make -C "$1" build "CARGO_TARGET_DIR=$RUNNER_TEMP/target-$2"
+              install -D "$RUNNER_TEMP/target-$2/release/xebec" "$2/bin/xebec"
+            }
+            build "$RUNNER_TEMP/last" released
+            # The packaged binary is profile-guided, which would hide a regression against a build without a profile.
+            build . new
+          fi
       - run: sudo apt-get update && sudo apt-get install --yes valgrind
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" COSTS=${{ matrix.cost }} make check-costs RELEASED=released/bin/xebec NEW=new/bin/xebec
 
