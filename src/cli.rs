@@ -1,4 +1,4 @@
-//! Every command and flag, with the help that teaches them.
+//! The definitions of all commands and flags, with their help texts.
 
 pub mod access;
 pub mod addons;
@@ -430,7 +430,7 @@ pub struct AgentArgs {
     pub log: LogArgs,
 }
 
-/// `xebec member`.
+/// Arguments of `xebec member`.
 #[derive(Args, Debug, Clone)]
 pub struct MemberArgs {
     #[command(subcommand)]
@@ -541,13 +541,13 @@ pub struct StoreArgs {
     pub log: LogArgs,
 }
 
-/// Reads the file at once, so that what is wrong with it is said before anything starts.
+/// Reads and parses the scheduler's configuration file, so that its errors are reported before anything starts.
 fn scheduler_configuration(file: &str) -> anyhow::Result<SchedulerConfiguration> {
     let text = text_file::read(file)?;
     Ok(SchedulerConfiguration::parse(&text)?)
 }
 
-/// A name or address that a certificate can hold.
+/// Parses a host name or IP address that a certificate can hold.
 fn host_name(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         name if name.contains('/') => Err("expected a host name or IP address, not a URL"),

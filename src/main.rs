@@ -1,4 +1,4 @@
-//! The `xebec` binary: it parses flags, wires the components together, and starts and stops the process. It contains no domain logic.
+//! The `xebec` binary: it parses and validates flags, wires the components together, and starts and stops the process.
 
 mod allocator;
 mod cli;

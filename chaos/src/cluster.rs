@@ -66,25 +66,25 @@ pub struct Setting {
     pub members: usize,
     /// Whether the last member is a witness.
     pub witness: bool,
-    /// Nodes beside them that run real containers; masters need root for that.
+    /// The number of agents, which run real containers and need root.
     pub agents: usize,
     pub folder: PathBuf,
-    /// No namespaces even if they can be had.
+    /// Whether to use loopback even if network namespaces are available.
     pub loopback: bool,
-    /// Between any two members.
+    /// The round-trip time between any two members.
     pub round_trip: Duration,
     /// The library that delays fsync.
     pub slow_fsync: Option<PathBuf>,
     /// The library that sets the clock wrong.
     pub clock_offset: Option<PathBuf>,
-    /// Data is on file systems of this size, so that they can be full.
+    /// The size of a separate file system for each member's data, so that a fault can fill it.
     pub disk_bytes: Option<u64>,
-    /// For the members' environment: `NAME=VALUE`.
+    /// Further environment variables of the members.
     pub environment: Vec<(String, String)>,
 }
 
 impl Setting {
-    /// Members of the store on loopback, with no fault built in.
+    /// Returns the setting for members of the store on loopback, without any fault.
     pub fn store_on_loopback(program: PathBuf, members: usize, folder: &Path) -> Result<Self> {
         Ok(Self {
             witness: false,
@@ -105,7 +105,7 @@ impl Setting {
 }
 
 pub struct Cluster {
-    /// They end before their network goes.
+    /// The members. They are declared first, so that they stop before the network is removed.
     pub members: Vec<Member>,
     pub agents: Vec<Member>,
     delays: Delays,
@@ -223,13 +223,9 @@ impl Cluster {
     /// Stops the member or agent on a host, and starts it with the newer program or the older one. Returns its name. A member's data is
     /// converted for the older program, as by a rollback.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
-        let stop_limit = match self.members.get(host) {
-            Some(master) => stop_limit(self.program(master)).await?,
-            None => STOP_LIMIT,
-        };
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;
-        member.stop(stop_limit).await?;
+        member.stop(STOP_LIMIT).await?;
         if !newer
             && let Some(program) = self.setting.upgrade_to.as_ref().filter(|_| member.upgraded)
             && member.has_compact_data()
@@ -242,11 +238,8 @@ impl Cluster {
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {
             let health = format!("/api/v1/nodes/{name}/proxy/healthz");
+            self.start_agent(agent)?;
             testbed::until(limit, async || {
-                // Again, as a service manager would: the first release may end once while containerd starts.
-                if !self.agents[agent].runs()? {
-                    self.start_agent(agent)?;
-                }
                 self.api(0)?.get(&health, REQUEST_TIMEOUT).await
             })
             .await?;
@@ -331,17 +324,6 @@ impl Cluster {
 
 /// How long a program may take to end on SIGTERM.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
-
-/// The same for a member. `xebec upgrade` gives a master of 0.1 a second: it then only keeps requests waiting.
-async fn stop_limit(program: &Path) -> Result<Duration> {
-    let mut command = tokio::process::Command::new(program);
-    let version = command.arg("--version").output().await?.stdout;
-    Ok(if version.starts_with(b"xebec 0.1.") {
-        Duration::from_secs(1)
-    } else {
-        STOP_LIMIT
-    })
-}
 
 impl Drop for Cluster {
     fn drop(&mut self) {

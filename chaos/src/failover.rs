@@ -1,5 +1,5 @@
-//! `chaos failover`: three masters, the leading one killed again and again: how long until the API accepts writes, how
-//! long until the next pod is bound. With `--level store` the same for members of the store alone (`store.rs`).
+//! `chaos failover`: repeatedly kills the leader of three masters, and measures the time until the API accepts writes and until the next
+//! pod is bound. With `--level store`, it measures the failover of standalone store members (`store.rs`).
 
 pub mod node;
 mod store;
@@ -21,7 +21,7 @@ use crate::run::in_one_thread;
 
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
-/// One attempt, and the pause before the next.
+/// The timeout of one request during a failover. `RETRY` is the pause before the next request.
 const ATTEMPT: Duration = Duration::from_millis(400);
 const RETRY: Duration = Duration::from_millis(20);
 /// The time that a step of a failover may take before the measurement fails.
@@ -39,7 +39,7 @@ pub struct FailoverArgs {
     runs: usize,
     #[arg(long, visible_alias = "members", default_value_t = 3)]
     masters: usize,
-    /// One of the three is a witness.
+    /// Run one of the three members as a witness.
     #[arg(long)]
     witness: bool,
     /// How the leader is lost.
@@ -53,17 +53,17 @@ pub struct FailoverArgs {
     /// Milliseconds by which every member's syncs take longer once the cluster stands (build `slow-fsync` first).
     #[arg(long, value_name = "MILLIS", default_value_t = 0)]
     fsync_delay: u64,
-    /// Seconds until writes are accepted that the worst run may take; 0 for any.
+    /// The longest time that any run may take until writes are accepted, in seconds; 0 for no limit.
     #[arg(long, default_value_t = 2.0)]
     write_limit: f64,
-    /// Seconds until a pod is bound that the worst run may take; 0 for any.
+    /// The longest time that any run may take until a pod is bound, in seconds; 0 for no limit.
     #[arg(long, default_value_t = 3.0)]
     bind_limit: f64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Fault {
-    /// kill -9: its kernel closes the connections.
+    /// The leader is killed with SIGKILL, so its kernel closes its connections.
     Kill,
     /// The leader's machine is gone, and sends no packet any more (root).
     Vanish,
@@ -127,7 +127,7 @@ impl FailoverArgs {
     }
 }
 
-/// The cluster to do harm to, its disks as slow as is wanted.
+/// Starts the cluster under test, and applies `--fsync-delay` to each member.
 async fn cluster(args: &FailoverArgs) -> Result<Cluster> {
     let cluster = Cluster::start(&args.setting()?).await?;
     if args.fsync_delay > 0 {
@@ -171,7 +171,7 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
     summary("a pod bound", &mut binds, args.bind_limit).and(write)
 }
 
-/// Prints the median and the worst; an error if that is more than so many seconds, which 0 allows.
+/// Prints the median and the worst of `times`. Fails if the worst exceeds `limit` seconds, unless `limit` is 0.
 pub fn summary(what: &str, times: &mut [Duration], limit: f64) -> Result<()> {
     times.sort_unstable();
     let worst = *times.last().context("no runs")?;
@@ -202,7 +202,7 @@ pub async fn leading(cluster: &Cluster) -> Result<usize> {
     }
 }
 
-/// When one of the masters first accepts the object; all are asked at once, as many clients would.
+/// Sends the object to all `masters` at once, as many clients would, and returns the time at which the first one accepts it.
 async fn first(
     cluster: &Cluster,
     masters: &[usize],
@@ -228,13 +228,13 @@ async fn first(
         .context("no masters")??)
 }
 
-/// When one of the masters first accepts a write.
+/// Creates the ConfigMap `name`, and returns the time at which one of the masters first accepts that write.
 pub async fn written(cluster: &Cluster, masters: &[usize], name: &str) -> Result<Instant> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     first(cluster, masters, CONFIG_MAPS, &object.to_string()).await
 }
 
-/// When this new pod has a node.
+/// Creates `pod`, and returns the time at which it is seen bound to a node.
 pub async fn bound(cluster: &Cluster, masters: &[usize], pod: &Json) -> Result<Instant> {
     first(cluster, masters, PODS, &pod.to_string()).await?;
     let name = pod["metadata"]["name"].as_str().context("a name")?;

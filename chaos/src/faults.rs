@@ -85,7 +85,7 @@ pub enum Kind {
     Loss,
     /// Packets between members are late.
     Delay,
-    /// Every fsync takes long.
+    /// Every fsync of a member is delayed.
     SlowFsync,
     /// The member's disk runs out of space.
     FullDisk,
@@ -107,7 +107,7 @@ pub enum Kind {
     Provision,
     /// A node is cordoned, and its pods are deleted.
     Drain,
-    /// No inodes left on the master's disk.
+    /// A master's disk runs out of inodes.
     FullInodes,
     /// All masters are restored from a snapshot that was taken some seconds earlier.
     Restore,
@@ -130,9 +130,9 @@ pub enum Kind {
     FlushRules,
     /// The bridge of a node's pods is deleted.
     DeleteBridge,
-    /// kill -9 of a node's cluster DNS.
+    /// A node's cluster DNS is killed with SIGKILL.
     KillDns,
-    /// kill -9 of a node's containerd.
+    /// A node's containerd is killed with SIGKILL.
     KillContainerd,
     /// A node's containerd is paused with SIGSTOP, and the fault never resumes it with SIGCONT.
     PauseContainerd,
@@ -140,9 +140,9 @@ pub enum Kind {
     ReplaceContainerd,
     /// A node loses power: all its processes end, and its disk loses unsynced writes.
     PowerCut,
-    /// No space left on a node's disk.
+    /// A node's disk runs out of space.
     NodeFullDisk,
-    /// No inodes left on a node's disk.
+    /// A node's disk runs out of inodes.
     NodeFullInodes,
     /// A node's clock is stepped, and later stepped back.
     NodeClock,

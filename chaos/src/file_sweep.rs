@@ -22,10 +22,10 @@ use crate::cluster::{Cluster, Member, Setting, tail};
 use crate::run::in_one_thread;
 use files::Fault;
 
-/// How long a start may take, with a repair.
+/// The timeout for a member's start, including a repair of its data.
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RESTARTS: usize = 2;
-/// Enough for a start to open its files.
+/// How long a member runs before it is killed again, which is long enough for it to open its files.
 const OPEN_TIME: Duration = Duration::from_secs(1);
 /// Values of this size are stored in blob files.
 const LARGE_BYTES: u64 = 256 << 10;
@@ -36,7 +36,7 @@ const SMALL_WRITES: usize = 50;
 
 #[derive(Args, Clone)]
 pub struct FileSweepArgs {
-    /// Sizes of the clusters.
+    /// The number of members in each cluster to test.
     #[arg(long, value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
     /// What is written in each of two runs before the sweep, MiB. With the default, the log no longer holds the first writes.
@@ -45,16 +45,16 @@ pub struct FileSweepArgs {
     /// Only the files whose path contains one of these.
     #[arg(long, value_delimiter = ',', value_name = "TEXT")]
     files: Vec<String>,
-    /// At most so many faults on each cluster, drawn by the seed.
+    /// The maximum number of faults on each cluster. The seed decides which ones are injected.
     #[arg(long)]
     faults: Option<usize>,
-    /// Decides what is written and drawn.
+    /// The seed that decides which data is written and which faults are chosen.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The store [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Members' data and logs are here. What was there is removed.
+    /// The folder for the members' data and logs. Its former content is removed.
     #[arg(long, value_name = "DIR", default_value = "file-sweep")]
     data_dir: PathBuf,
 }
@@ -77,7 +77,8 @@ struct Sweep {
 }
 
 impl Sweep {
-    /// Writes, stops, writes more and kills, so that the last writes are only in the log. Both moments are saved.
+    /// Prepares the data for the sweep: writes, stops the store, writes more and kills it, so that the last writes are only in the log. It
+    /// saves the data directory at both moments.
     async fn prepare(args: &FileSweepArgs, members: usize) -> Result<Self> {
         let program = args.program.clone().map_or_else(|| beside("xebec"), Ok)?;
         let folder = args.data_dir.join(members.to_string());
@@ -182,7 +183,7 @@ impl Sweep {
         Ok(faults)
     }
 
-    /// Returns how many faults failed.
+    /// Injects each fault in turn, prints its outcome, and returns the number of faults that the store did not handle correctly.
     async fn run(mut self, args: &FileSweepArgs) -> Result<usize> {
         let (faults, members) = (self.faults(args)?, self.cluster.members.len());
         let mut failures = 0;
@@ -237,7 +238,7 @@ impl Sweep {
         Ok("it refuses, and serves everything with the file put back")
     }
 
-    /// Whether the member comes to serve all keys. Fails if it serves anything else than what was acknowledged.
+    /// Returns whether the member comes to serve all keys. Fails if it serves anything other than the acknowledged values.
     async fn serves(&mut self, member: usize) -> Result<bool> {
         let (url, deadline) = (
             self.cluster.urls().remove(member),

@@ -46,7 +46,7 @@ enum Command {
     /// Measure a running server; prints rates, latencies and the server's CPU time per operation.
     #[command(subcommand)]
     Bench(bench::Bench),
-    /// Do harm to a cluster by a schedule that a seed decides, and check everything that its clients saw.
+    /// Inject faults into a cluster on a seeded schedule, and check everything that its clients saw.
     Run(run::RunArgs),
     /// Prove that the checkers find bugs: each of a server's planted bugs must be caught.
     Planted(planted::PlantedArgs),

@@ -9,8 +9,8 @@ use clap::Args;
 
 use crate::run::{Run, RunArgs, in_one_thread, perform};
 
-/// Bug, faults that bring it out, and who must find it in every run. Others find some of them in most runs: what they see
-/// is left to chance.
+/// The planted bugs, each with the faults that trigger it and the checkers that must find it in every run. Other checkers may also find a
+/// bug, but are not required to.
 const BUGS: &[(&str, &str, &[&str])] = &[
     ("acknowledge-before-commit", "kill", &["replay"]),
     ("stale-read", "pause", &["revisions"]),

@@ -27,16 +27,16 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone)]
 pub struct PowerLossArgs {
-    /// Moments at which a store that is alone loses power.
+    /// The number of simulated power losses of a single-member store.
     #[arg(long, default_value_t = 200)]
     points: usize,
-    /// Moments at which a member does that takes over the state of others.
+    /// The number of simulated power losses of a member that receives a snapshot from the others.
     #[arg(long, default_value_t = 50)]
     transfer_points: usize,
     /// What clients write before each kill, stop or start of a member, MiB.
     #[arg(long, default_value_t = 40)]
     megabytes: u64,
-    /// Decides what is written and what is lost.
+    /// The seed that decides which data is written and which unsynced changes are lost.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The store: a program that takes etcd's flags [default: `xebec` beside this program].
@@ -45,7 +45,7 @@ pub struct PowerLossArgs {
     /// The library that records (package disk-trace) [default: beside this program].
     #[arg(long, value_name = "FILE")]
     shim: Option<PathBuf>,
-    /// Members' data and logs are here. What was there is removed.
+    /// The folder for the members' data and logs. Its former content is removed.
     #[arg(long, value_name = "DIR", default_value = "power-loss")]
     data_dir: PathBuf,
 }
@@ -74,7 +74,7 @@ fn built(given: Option<&PathBuf>, name: &str) -> Result<PathBuf> {
     found.with_context(|| format!("{}: build it first", file.display()))
 }
 
-/// Waits until the member that was just started answers; it must not end.
+/// Waits until the member that was just started responds. Fails if its process has exited.
 async fn await_start(cluster: &mut Cluster, number: usize) -> Result<()> {
     let ready = Client::wait_ready(&cluster.urls()[number], START_LIMIT).await;
     let member = &mut cluster.members[number];

@@ -1,6 +1,6 @@
-//! `chaos rollout`: masters and real nodes; in the middle of a rolling update that is also a scale-up, the leading master is
-//! killed. How long until writes are accepted and a pod is bound, whether the update completes, whether the Service lost a
-//! request that one of its endpoints could have answered, and whether a pod was bound or run twice.
+//! `chaos rollout`: kills the leading master in the middle of a rolling update on real nodes that is also a scale-up. It measures the time
+//! until writes are accepted and a pod is bound. It checks that the update completes, that the Service loses no request that one of its
+//! endpoints could have answered, and that no pod is bound or run twice.
 
 mod bindings;
 pub mod requests;
@@ -47,10 +47,10 @@ pub struct RolloutArgs {
     program: Option<PathBuf>,
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     data_dir: PathBuf,
-    /// Seconds until writes are accepted that the worst run may take; 0 for any.
+    /// The longest time that any run may take until writes are accepted, in seconds; 0 for no limit.
     #[arg(long, default_value_t = 2.0)]
     write_limit: f64,
-    /// Seconds until a pod is bound that the worst run may take; 0 for any.
+    /// The longest time that any run may take until a pod is bound, in seconds; 0 for no limit.
     #[arg(long, default_value_t = 3.0)]
     bind_limit: f64,
 }
@@ -126,7 +126,8 @@ fn start_size(args: &RolloutArgs) -> usize {
     (args.pods / 5).max(2)
 }
 
-/// One client without a part in the cluster asks every node's port, another one, a node itself, the Service's own address.
+/// Returns the network namespace and the target addresses of the Service's two clients. One is outside the cluster and calls the NodePort
+/// of every node. The other is on a node and calls the cluster IP.
 pub fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
     let agents = cluster.agents.len();
     let node = |number| cluster.address(cluster.agent_host(number));
@@ -192,7 +193,7 @@ fn tell(number: usize, run: &Run) {
     }
 }
 
-/// What the containers left behind: by their pods' uids, the node of each one that was started.
+/// Reads the files in which containers have recorded their starts, and returns the node of each start by the pod's uid.
 pub fn read(starts: &Path) -> Result<Starts> {
     let mut found = Starts::new();
     for file in std::fs::read_dir(starts)? {
@@ -204,7 +205,7 @@ pub fn read(starts: &Path) -> Result<Starts> {
     Ok(found)
 }
 
-/// Every pod was bound once, and has run once and there; how many have.
+/// Checks that no pod was bound or started twice, and that each ran on the node that it was bound to. Returns the number of pods that ran.
 fn check_pods(starts: &Starts, bindings: &BTreeMap<String, BTreeSet<String>>) -> Result<usize> {
     if let Some((uid, nodes)) = bindings.iter().find(|(_, nodes)| nodes.len() > 1) {
         bail!("the pod {uid} was bound to {nodes:?}");
@@ -248,7 +249,7 @@ fn verdict(args: &RolloutArgs, runs: &[Run]) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// Each pod: its uid, where it was bound, where it ran.
+    /// Runs `check_pods` on test data, in which each pod is its uid, the nodes that it was bound to, and the nodes that it ran on.
     fn check(pods: &[(&str, &str, &str)]) -> Result<usize, String> {
         let nodes = |text: &str| {
             text.split_whitespace()

@@ -43,7 +43,7 @@ pub struct RunArgs {
     /// At the level `operations`: these procedures in this order, in place of random ones for --minutes.
     #[arg(long, value_enum, value_name = "LIST", value_delimiter = ',')]
     pub procedures: Vec<operations::Procedure>,
-    /// Decides the schedule of faults; a fresh one if none is given.
+    /// The seed of the fault schedule. Without it, a new seed is chosen.
     #[arg(long)]
     pub seed: Option<u64>,
     /// The server: a program that takes etcd's flags [default: `xebec` beside this program].
@@ -64,7 +64,7 @@ pub struct RunArgs {
     /// Nodes with real containers beside them, at the levels `nodes` and `operations` and in an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
-    /// Members' data and logs are here, and the history if it is wrong. What was there is removed.
+    /// The folder for the members' data and logs, and for the history of a failed run. Its former content is removed.
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     pub data_dir: PathBuf,
     /// Run members on loopback, without faults of the network, even if this may make namespaces.
@@ -79,10 +79,10 @@ pub struct RunArgs {
     /// Write a report here: one HTML page that needs nothing else.
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Clients at registers, lists and pairs.
+    /// The number of clients that read and write the test's registers, lists and pairs of keys.
     #[arg(long, default_value_t = 10)]
     pub clients: u32,
-    /// Calls per second of all clients, at most.
+    /// The maximum number of calls per second, for all clients together.
     #[arg(long, default_value_t = 300.0)]
     pub rate: f64,
 }
@@ -92,7 +92,7 @@ fn variable(text: &str) -> Result<(String, String)> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// A run that is over.
+/// The results of a finished chaos run.
 pub struct Run {
     pub seed: u64,
     pub members: usize,
@@ -115,7 +115,7 @@ pub fn run(args: &RunArgs) -> Result<()> {
     in_one_thread(run_and_verify(args))
 }
 
-/// Runs everything on the calling thread alone, until it is done or interrupted.
+/// Runs `work` using only the calling thread, until it is done or interrupted.
 pub fn in_one_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -170,7 +170,7 @@ fn fresh_seed() -> u64 {
 }
 
 impl Default for RunArgs {
-    /// As on a command line without flags.
+    /// Returns the arguments of `chaos run` without any flags.
     fn default() -> Self {
         #[derive(clap::Parser)]
         struct Line {
@@ -247,7 +247,7 @@ impl RunArgs {
         newer.transpose()
     }
 
-    /// The faults that can be done here, and why others cannot.
+    /// Returns the requested faults that this machine can inject, and the reasons why it cannot inject the others.
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
         let mixed = self.faults == ["mixed"];
         let wanted: Vec<Kind> = if !mixed {
@@ -315,12 +315,12 @@ impl Load {
     }
 }
 
-/// Disks that can be full: large enough for the store's own reserve.
+/// The size of a disk that a fault can fill, in bytes. It is large enough for the store's own reserve.
 const DISK_BYTES: u64 = 320 << 20;
-/// A master also keeps its audit logs, and the stores that restores have replaced.
+/// The size of a master's disk, in bytes. It also holds the audit logs, and the stores that restores have replaced.
 const MASTER_DISK_BYTES: u64 = 1 << 30;
 
-/// The cluster that the run needs, its faults, and why others are left out.
+/// Returns the settings of the run's cluster, the faults to inject, and the reasons why other faults are left out.
 fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
     let root = sandbox::is_root();
     let slow_fsync = beside(SLOW_FSYNC)?;
@@ -357,7 +357,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
     Ok((setting, kinds, left_out))
 }
 
-/// Runs and checks.
+/// Performs one chaos run with the given seed, and checks its history.
 pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     let (setting, kinds, left_out) = prepare(args)?;
     let length = args.length();

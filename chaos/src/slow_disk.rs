@@ -17,10 +17,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
-/// The disk's delay, and whether the store must go on as if nothing were.
+/// The steps of the test, each with its fsync delay in milliseconds and whether the store must keep working normally.
 const STEPS: &[(u64, bool)] = &[(0, true), (50, true), (200, true), (1000, false)];
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A serializable read needs no disk.
+/// The longest time that a serializable read may take. Such a read needs no disk, so the delay must not affect it.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Args, Clone)]
@@ -173,7 +173,7 @@ async fn step(server: &Server, seen: &Seen, seconds: f64) -> Result<Step> {
     })
 }
 
-/// How long a put takes that begins now, failures before it included.
+/// Retries a put until it succeeds, and returns how long that took.
 async fn back(server: &Server) -> Result<Duration> {
     let start = Instant::now();
     let client = &server.connect(1).await?[0];
@@ -246,7 +246,7 @@ async fn read(client: Client, seen: Rc<Seen>, serializable: bool) -> Result<()> 
     Ok(())
 }
 
-/// Nothing that was acknowledged may be missing.
+/// Checks that the store has the newest acknowledged put of each client, or a later one.
 async fn check_all(server: &Server, seen: &Seen) -> Result<()> {
     let client = &server.connect(1).await?[0];
     let newest = seen.newest.borrow().clone();

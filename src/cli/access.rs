@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use super::ClusterArgs;
 use super::state::parse_duration_with_days;
 
-/// The API issues no certificate for a shorter time.
+/// The shortest lifetime for which the API issues a certificate.
 pub(super) const MIN_LIFETIME: Duration = Duration::from_secs(600);
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 

@@ -52,7 +52,7 @@ pub struct AuditArgs {
 }
 
 impl AuditArgs {
-    /// The configuration that the flags mean; none if events go nowhere. `server` is `DATA_DIR/server`.
+    /// Builds the audit configuration, or returns `None` if audit events have no destination. `server` is `DATA_DIR/server`.
     pub fn config(&self, server: &Path) -> Result<Option<AuditConfig>> {
         let path = self
             .audit_log_path

@@ -8,7 +8,7 @@ use super::ClusterArgs;
 use super::access::MIN_LIFETIME;
 use super::state::parse_duration;
 
-/// `xebec certificate`.
+/// Arguments of `xebec certificate`.
 #[derive(Args, Debug, Clone)]
 pub struct CertificateArgs {
     #[command(subcommand)]
@@ -36,7 +36,7 @@ pub enum CertificateCommand {
     RotateServiceAccountKey(StepArgs),
 }
 
-/// Which step of a change.
+/// The flags that select the step of a CA or key rotation.
 #[derive(Args, Debug, Clone)]
 pub struct StepArgs {
     /// Finish the rotation: whatever the old CA or key signed becomes invalid. Kubeconfigs, nodes and pods must have new

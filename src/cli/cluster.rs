@@ -6,7 +6,7 @@ use admin::cluster::ClusterAccess;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-/// How commands find the cluster.
+/// The flags that tell a command how to find the cluster.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ClusterArgs {
     /// Kubeconfig of the cluster [default: the admin kubeconfig of this machine's master, or else ~/.kube/config].

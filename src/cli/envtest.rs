@@ -33,7 +33,7 @@ const WITHOUT_EFFECT: [(&str, &str); 7] = [
       enable-logs-handler allow-metric- disabled-metrics show-hidden-metrics-for-version tls-min-version tls-cipher-suites", "Xebec has no such setting"),
 ];
 
-/// envtest passes a list by repeating the flag. Of these flags, only the last would count otherwise.
+/// The list flags that envtest passes by repeating them. Their values are joined, because only the last would count otherwise.
 const LISTS: [&str; 2] = ["--authorization-mode=", "--controllers="];
 
 #[derive(Args, Debug, Clone)]
@@ -126,7 +126,7 @@ pub struct ApiServerArgs {
     pub log: LogArgs,
 }
 
-/// The command, if this program was started under one of the two names. With a subcommand it is `xebec` under any name.
+/// Parses the command if this program was started as `etcd` or `kube-apiserver`. Returns `None` if a subcommand follows the name.
 pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
     let (program, flags) = arguments.split_first()?;
     flags.first().filter(|word| is_flag(word))?;
@@ -167,7 +167,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
     }
 }
 
-/// One flag with the values of all that have this prefix, if there are several.
+/// Joins the values of all flags with this prefix into one comma-separated flag. Returns `None` unless there are several.
 fn joined(prefix: &str, flags: &[&OsString]) -> Option<OsString> {
     let values: Vec<&str> = flags
         .iter()
@@ -180,7 +180,7 @@ fn is_flag(word: &OsString) -> bool {
     word.as_encoded_bytes().starts_with(b"-")
 }
 
-/// etcd's parser, which is Go's, takes `-data-dir` as well as `--data-dir`.
+/// Rewrites a flag such as `-data-dir` to `--data-dir`, because etcd's parser accepts both forms.
 fn with_two_dashes(word: &OsString) -> OsString {
     let has_one_dash = is_flag(word) && !word.as_encoded_bytes().starts_with(b"--") && word != "-h";
     let mut spelt = OsString::from(if has_one_dash { "-" } else { "" });
@@ -188,7 +188,7 @@ fn with_two_dashes(word: &OsString) -> OsString {
     spelt
 }
 
-/// The flags whose names `keep` accepts, with their values. envtest's templates of arguments also yield empty words.
+/// Returns the flags whose names `keep` accepts, with their values. It drops the empty words that envtest's templates yield.
 fn retain(words: &[OsString], mut keep: impl FnMut(&str) -> bool) -> Vec<&OsString> {
     let mut is_kept = true;
     let kept = words.iter().filter(|word| {

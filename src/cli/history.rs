@@ -29,7 +29,7 @@ pub struct JournalArgs {
 }
 
 impl JournalArgs {
-    /// A `quota` of 0 is none.
+    /// Returns the journal's limits of age and size. `quota` is the datastore's quota in bytes, or 0 if it has none.
     pub fn limits(&self, quota: u64) -> Limits {
         let default = if quota == 0 {
             DEFAULT_BYTES
@@ -53,7 +53,7 @@ fn since(text: &str) -> Result<Timestamp> {
         .context("expected a duration such as 90m or 2d, or a time such as 2030-01-02T15:04:05Z")
 }
 
-/// Which changes a command is about.
+/// The arguments that select the changes on which a command works.
 #[derive(Args, Debug, Clone)]
 pub struct TargetArgs {
     /// Objects as kubectl takes them, such as `deployment/web service/web`, `deploy web` or `deploy,svc`.
@@ -85,7 +85,7 @@ impl TargetArgs {
     }
 }
 
-/// kubectl takes `TYPE/NAME...`, or `TYPE [NAME...]`.
+/// Parses object filters in either of kubectl's forms: `TYPE/NAME...` or `TYPE [NAME...]`.
 fn object_filters(words: &[String]) -> Result<Vec<ObjectFilter>> {
     let with_slash = words.iter().filter(|word| word.contains('/')).count();
     ensure!(

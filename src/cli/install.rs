@@ -63,7 +63,7 @@ impl Role {
         }
     }
 
-    /// None for a machine that runs no pods.
+    /// Returns the node agent's flags, or `None` for a machine that runs no pods.
     pub fn node(&self) -> Option<&NodeArgs> {
         match self {
             Role::Server(args) => (!args.disable_agent).then_some(&args.agent),
@@ -72,7 +72,7 @@ impl Role {
         }
     }
 
-    /// Where it looks for its address if no flag names one.
+    /// Returns where a machine in this role looks for its address if no flag names one.
     pub fn address_search(&self) -> machine::Search {
         match self {
             Role::Server(args) => args.address_search(),

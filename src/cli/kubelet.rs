@@ -1,4 +1,4 @@
-//! The table's rows as flags of `xebec server` and `xebec agent`, and so as keys of their configuration file.
+//! Defines the kubelet's settings as flags of `xebec server` and `xebec agent`, and so as keys of their configuration file.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -10,7 +10,7 @@ use features::{KubernetesVersion, Rejection, Switch, Switches};
 use super::node_loss::time;
 use super::{ClusterArgs, Output};
 
-/// Flags of `xebec server` and `xebec run`.
+/// The flags of `xebec server` and `xebec run` that choose the Kubernetes version and feature gates.
 #[derive(Args, Debug, Clone)]
 pub struct FeatureArgs {
     /// Version of Kubernetes of a new cluster, as MAJOR.MINOR [default: the newest]. `xebec cluster kubernetes-version` changes it later.

@@ -17,7 +17,7 @@ pub struct LogArgs {
     /// Log format.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
-    /// About k3s' words that have no effect.
+    /// Notices about k3s settings that have no effect here.
     #[arg(skip)]
     pub notices: Vec<String>,
 }
@@ -29,7 +29,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// A level or a filter. What etcd has above errors ends the process here, and is logged as an error.
+/// Parses a log level or filter. etcd's levels `fatal`, `panic` and `dpanic` become `error`, at which Xebec logs fatal errors.
 fn log_level(text: &str) -> anyhow::Result<String> {
     match text.to_lowercase().as_str() {
         "warning" => Ok("warn".to_owned()),

@@ -56,7 +56,7 @@ pub struct NetworkArgs {
 }
 
 impl AgentArgs {
-    /// Where the node's address is looked for: in the cluster's primary family, or before it has joined in that of its master.
+    /// Returns where to look for the node's address: in the cluster's primary IP family, or, before it has joined, in its master's.
     pub fn address_search(&self) -> Search {
         let saved = node::saved_settings(&self.data_dir.join("agent"));
         let is_ipv6 = saved.map(|settings| settings.prefers_ipv6());
@@ -91,7 +91,7 @@ impl ServerArgs {
         }
     }
 
-    /// The cluster's settings as far as this machine knows them. Refuses flags that contradict them.
+    /// Returns the cluster's settings as far as this machine knows them. Fails if a flag contradicts them.
     pub fn expected_settings(&self) -> anyhow::Result<ClusterSettings> {
         // Only a new cluster is made from these values. An existing one keeps its zone.
         let mut options = self.master_options();
@@ -102,7 +102,7 @@ impl ServerArgs {
         Ok(settings::expected(&options)?)
     }
 
-    /// Where the advertise address is looked for: in the cluster's primary family.
+    /// Returns where to look for the master's advertise address: in the cluster's primary IP family.
     pub fn address_search(&self) -> Search {
         let settings = self.expected_settings();
         Search {
@@ -155,7 +155,7 @@ impl ServerArgs {
     }
 }
 
-/// One address, or one of each family with the primary first.
+/// One IP address, or one of each IP family with the primary first.
 #[derive(Debug, Clone)]
 pub struct Addresses(pub Vec<IpAddr>);
 

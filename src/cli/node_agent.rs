@@ -68,7 +68,7 @@ impl NodeArgs {
         internal.chain(external).copied().collect()
     }
 
-    /// Writes what was asked for into an agent's configuration.
+    /// Applies the node agent's flags to its configuration.
     pub fn configure(&self, config: &mut AgentConfig) {
         self.configure_kubelet(config);
         config.node_external_ips = self.node_external_ip.clone().map_or_else(Vec::new, |a| a.0);

@@ -9,7 +9,7 @@ use control_plane::NodeLifecycleOptions;
 
 use super::state::parse_duration;
 
-/// Flags of what follows the loss of a node. The same on all masters.
+/// The flags that time the reaction to a lost node. They must be the same on all masters.
 #[derive(Args, Debug, Clone)]
 pub struct NodeLossArgs {
     /// How long a node may miss heartbeats before it is marked unreachable. Nodes send one every 8s; nodes with --self-fence need

@@ -9,7 +9,7 @@ use super::kubernetes::KubernetesVersionArgs;
 use super::s3::S3Args;
 use super::{ClusterArgs, Output};
 
-/// `xebec cluster`.
+/// Arguments of `xebec cluster`.
 #[derive(Args, Debug, Clone)]
 pub struct RecoveryArgs {
     #[command(subcommand)]

@@ -87,7 +87,7 @@ pub enum BucketLookup {
 }
 
 impl S3Args {
-    /// Checks the flags, and sends nothing.
+    /// Validates the S3 flags and returns the bucket that they name, without sending a request.
     pub fn bucket(&self) -> anyhow::Result<Bucket> {
         let flags = self.clone();
         let read_ca = |file: PathBuf| match inline_ca(file.as_os_str()) {
@@ -114,7 +114,7 @@ impl S3Args {
         })
     }
 
-    /// Whether any flag says where snapshots are.
+    /// Returns whether a flag names an S3 endpoint, bucket or folder.
     pub fn names_storage(&self) -> bool {
         [
             &self.etcd_s3_endpoint,
@@ -125,7 +125,7 @@ impl S3Args {
         .any(|flag| flag.is_some())
     }
 
-    /// Whether a command is to use the storage.
+    /// Returns whether the flags ask the command to use S3 storage.
     pub fn is_given(&self) -> bool {
         self.etcd_s3 || self.names_storage()
     }

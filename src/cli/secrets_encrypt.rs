@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::ClusterArgs;
 
-/// `xebec secrets-encrypt`.
+/// Arguments of `xebec secrets-encrypt`.
 #[derive(Args, Debug, Clone)]
 pub struct SecretsEncryptArgs {
     #[command(subcommand)]

@@ -19,7 +19,7 @@ use webhook_client::Webhook;
 
 use super::ServerArgs;
 
-/// The same on all masters.
+/// Flags of authentication, authorization and admission. They must be the same on all masters.
 #[derive(Args, Debug, Clone)]
 pub struct SecurityArgs {
     #[command(flatten, next_help_heading = "Authentication")]
@@ -84,7 +84,7 @@ impl SecurityArgs {
         })
     }
 
-    /// As kube-apiserver takes them: any authorizers will do, and NodeRestriction runs only on request.
+    /// Loads the security options for envtest as kube-apiserver does: any authorizers are allowed, and NodeRestriction is opt-in.
     pub fn for_envtest(&self) -> Result<SecurityOptions> {
         let (mut args, plugin) = (self.clone(), "NodeRestriction".to_owned());
         if !args.admission.enable_admission_plugins.contains(&plugin) {
@@ -97,7 +97,7 @@ impl SecurityArgs {
     }
 }
 
-/// By flag, the digest of what it says. A default has none.
+/// The digest of each security flag's setting, by the flag's name. A flag that has its default has no entry.
 #[derive(Clone, Default)]
 struct Fingerprints(BTreeMap<&'static str, String>);
 
@@ -126,7 +126,7 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads and validates every file, and connects to nothing.
+    /// Loads and validates the security and audit settings and their files, without opening a connection.
     pub fn load(server: &ServerArgs) -> Result<Self> {
         let mut at_start = Fingerprints::default();
         let options = server

@@ -11,7 +11,7 @@ use masters::backups::{Bucket, ScheduleOptions};
 use super::continuous_backup::{ContinuousArgs, MomentArgs};
 use super::s3::S3Args;
 
-/// Snapshots that a master takes by itself.
+/// Flags of the snapshots that a master takes on a schedule.
 #[derive(Args, Debug, Clone)]
 pub struct ScheduleArgs {
     /// Snapshot schedule, in the machine's time zone: a five-field cron expression, `@daily`, or `@every 6h`.
@@ -85,7 +85,7 @@ fn schedule(text: &str) -> anyhow::Result<Schedule> {
     Ok(schedule)
 }
 
-/// Backups of the datastore.
+/// Arguments of `xebec snapshot`.
 #[derive(Args, Debug, Clone)]
 pub struct SnapshotArgs {
     #[command(subcommand)]

@@ -20,7 +20,7 @@ pub struct QuotaArgs {
 }
 
 impl QuotaArgs {
-    /// The quota in the store's terms, where 0 is none.
+    /// Returns the store's quota in bytes, where 0 means no quota.
     pub fn bytes(&self) -> u64 {
         match self.quota_backend_bytes {
             0 => raft_store::limits::QUOTA_BACKEND_BYTES,
@@ -120,13 +120,13 @@ impl StateArgs {
     }
 }
 
-/// The value of a flag that is a time.
+/// Parses the value of `flag` as a duration. The error names the flag.
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
     parse_duration(text)
         .ok_or_else(|| anyhow::anyhow!("--{flag}: {text:?} is not a duration such as 10m"))
 }
 
-/// A duration as Go writes it (`1h30m`, `300ms`), if it is not negative.
+/// Parses a duration in Go's syntax (`1h30m`, `300ms`). Returns `None` if it is malformed or negative.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     component_helpers::parse_duration(text)
         .ok()?
@@ -134,7 +134,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         .ok()
 }
 
-/// Like [`parse_duration`], and also `7d`. It is for the flags that no upstream program has.
+/// Parses a duration like [`parse_duration`], and also accepts days (`7d`). It is for the flags that no upstream program has.
 pub fn parse_duration_with_days(text: &str) -> Option<Duration> {
     let duration = component_helpers::parse_duration_with_days(text).ok()?;
     duration.try_into().ok()

@@ -10,7 +10,7 @@ use etcd_api::{AuthOptions, Jwt, TokenProvider};
 
 use super::state::parse_duration;
 
-/// The same on all members.
+/// Flags of the store's authentication tokens and passwords. They must be the same on all members.
 #[derive(Args, Debug, Clone)]
 pub struct StoreAuthArgs {
     /// The tokens that users get for their passwords: `simple`, or `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`.

@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use masters::Timers;
 
-/// Milliseconds, as in etcd.
+/// The longest election timeout in milliseconds, as in etcd.
 const LONGEST_ELECTION_TIMEOUT: u64 = 50_000;
-/// As in the defaults of etcd and of k3s.
+/// The number of heartbeat intervals in one election timeout, as in the defaults of etcd and k3s.
 const HEARTBEATS_PER_ELECTION: u64 = 10;
 
 #[derive(Args, Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct TimerArgs {
 }
 
 impl TimerArgs {
-    /// None if no flag fixes the timers.
+    /// Returns the Raft timers that the flags fix, or `None` if neither flag is set.
     pub fn fixed(&self) -> Result<Option<Timers>> {
         let (heartbeat, election) = match (self.heartbeat_interval, self.election_timeout) {
             (None, None) => return Ok(None),
@@ -42,7 +42,7 @@ impl TimerArgs {
     }
 }
 
-/// Both in milliseconds; words and limits are etcd's.
+/// Validates the heartbeat interval and the election timeout, both in milliseconds, with etcd's limits and error messages.
 pub fn check_times(heartbeat: u64, election: u64) -> Result<()> {
     ensure!(
         heartbeat > 0,

@@ -5,7 +5,7 @@ use masters::join_token::Role;
 
 use super::ClusterArgs;
 
-/// `xebec token`.
+/// Arguments of `xebec token`.
 #[derive(Args, Debug, Clone)]
 pub struct TokenArgs {
     #[command(subcommand)]
@@ -55,7 +55,7 @@ pub enum TokenCommand {
     },
 }
 
-/// Who may join with a token.
+/// The role in which a machine may join with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TokenRole {
     Agent,

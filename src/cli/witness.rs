@@ -49,7 +49,7 @@ impl WitnessArgs {
         }
     }
 
-    /// Where the advertise address is looked for: in the master's family.
+    /// Returns where to look for the witness's advertise address: in the master's IP family.
     pub fn address_search(&self) -> Search {
         Search {
             is_ipv6: self.join.as_deref().is_some_and(machine::has_only_ipv6),

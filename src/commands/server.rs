@@ -47,7 +47,7 @@ struct ResolvedConfig {
     node_name: String,
     advertise_address: IpAddr,
     node_ip: IpAddr,
-    /// The checks of this master.
+    /// The health checks of this master.
     health: Health,
     /// The health checks of the master's own node agent. They are separate from the master's checks, because their failure is no reason to
     /// send API requests to another master.

@@ -103,7 +103,7 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 #[derive(Clone, Copy)]
 pub struct Kind {
     pub path: &'static str,
-    /// The object of a name.
+    /// A function that builds the object with the given name.
     pub object: fn(&str) -> Value,
 }
 
@@ -119,7 +119,7 @@ pub async fn run(args: ApiArgs) -> Result<()> {
     }
 }
 
-/// Runs and prints the parts that are asked for; answers the rows of the main table.
+/// Runs and prints the requested parts of the API benchmark, and returns the rows of the main table.
 pub async fn measure(masters: &[Kubeconfig], args: ApiArgs) -> Result<Vec<Row>> {
     let mut connections = Vec::new();
     for master in masters.iter().cycle().take(args.connections.max(1)) {
@@ -198,7 +198,7 @@ impl Setting {
         self.args.only.is_empty() || self.args.only.iter().any(|only| only == name)
     }
 
-    /// One row: `operation` for every number, by all workers.
+    /// Measures one row of the table: the workers together call `operation` once for each number in `0..operations`.
     pub async fn measure<F, Fut>(
         &self,
         name: &'static str,
@@ -296,7 +296,7 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Lists of the ConfigMaps that are there, in the size that they have (10,000 are 10 MB upstream, managed fields included).
+/// Measures list requests for the existing ConfigMaps. Upstream's list of 10,000 has 10 MB, including managed fields.
 async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> Result<Row> {
     let size = setting.connections[0].length(MAPS).await?;
     println!("{name}: {:.1} MB each", size as f64 / 1e6);
@@ -305,7 +305,8 @@ async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> R
     setting.measure(name, 100, reference, operation).await
 }
 
-/// Lists of objects without managed fields: the same bytes from every server, whether it keeps such fields or not.
+/// Measures list requests for objects without managed fields, so that every server sends the same bytes, whether or not it keeps such
+/// fields.
 async fn bare_list(setting: &Setting) -> Result<Row> {
     let count = setting.args.operations;
     let make = |c: Connection, n: usize| async move {
@@ -324,7 +325,7 @@ async fn bare_list(setting: &Setting) -> Result<Row> {
     Ok(row)
 }
 
-/// Deletes everything that was made, in the background of nothing: the next run begins clean.
+/// Deletes the `count` objects that the benchmark has created at `path`, so that the next run starts clean.
 pub async fn delete_all(setting: &Setting, path: &'static str, count: usize) -> Result<()> {
     let path: Arc<str> = path.into();
     let operation = move |c: Connection, n: usize| {

@@ -12,7 +12,7 @@ pub fn cpu_time(pids: &[u32]) -> Result<Duration> {
     ))
 }
 
-/// Resident memory of the processes, bytes.
+/// Returns the resident memory of the processes, in bytes.
 pub fn resident(pids: &[u32]) -> Result<u64> {
     Ok(sum(pids, "status", "VmRSS:")? * 1024)
 }

@@ -16,7 +16,7 @@ pub struct DayArgs {
     comparison: Comparison,
     #[command(flatten)]
     source: CrdSource,
-    /// Release Secrets of 200 KB each.
+    /// The number of Helm release Secrets, of 200 KB each.
     #[arg(long, default_value_t = 300)]
     secrets: usize,
 }

@@ -23,7 +23,7 @@ pub use client::{Client, Verb};
 pub use kubelet::Kubelets;
 pub use plot::escape;
 
-/// Pods of each Deployment.
+/// The number of pods in each Deployment.
 const REPLICAS: usize = 20;
 const PODS_PER_NODE: usize = 110;
 
@@ -39,13 +39,13 @@ pub struct FleetArgs {
         default_value = "250:3000"
     )]
     size: Vec<Size>,
-    /// As production charts are: with anti-affinity, a spread over zones, disruption budgets, NetworkPolicies and a quota.
+    /// Give the workloads anti-affinity, a spread over zones, disruption budgets, NetworkPolicies and a quota, as production charts do.
     #[arg(long)]
     strict: bool,
     /// How long the cluster is left alone after the creation, twice, and after the removal.
     #[arg(long, default_value_t = 10)]
     rest_seconds: u64,
-    /// A step that takes longer fails the run.
+    /// The timeout of each step. A step that takes longer fails the run.
     #[arg(long, default_value_t = 1800)]
     timeout_seconds: u64,
     /// Adds the results to this JSON file. Table and plot then show all that it holds.

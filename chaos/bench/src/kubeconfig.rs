@@ -13,7 +13,7 @@ pub struct Kubeconfig {
     pub host: String,
     pub port: u16,
     pub ca_pem: Vec<u8>,
-    /// Certificate chain and key.
+    /// The client's certificate chain and private key.
     pub client: Option<(Vec<u8>, Vec<u8>)>,
     pub token: Option<String>,
 }

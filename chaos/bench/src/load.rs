@@ -1,4 +1,4 @@
-//! What the loads that consist of steps share: servers take turns under one load, and are compared step by step.
+//! The shared code of the benchmarks that consist of steps: servers take turns under one load, and are compared step by step.
 
 mod client;
 pub mod crds;

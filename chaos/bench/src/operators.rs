@@ -150,7 +150,7 @@ impl Operators<'_> {
         Ok(())
     }
 
-    /// Argo CD notes that it has compared an Application. One time in four, the health of a resource has changed too.
+    /// Simulates Argo CD's report that it has compared an Application. One time in four, the health of a resource has changed too.
     async fn report(&self, turn: usize) -> Result<()> {
         let (number, round) = (turn % self.many, turn / self.many);
         let mut status = json!({"reconciledAt": new_time()});
@@ -163,7 +163,7 @@ impl Operators<'_> {
             .await
     }
 
-    /// Argo CD's server sets an annotation, and its controller removes it.
+    /// Simulates the refresh of an Application: Argo CD's server sets an annotation, and its controller removes it.
     async fn refresh(&self, turn: usize) -> Result<()> {
         let number = turn % self.many;
         let path = APPLICATION.path(number);
@@ -181,7 +181,7 @@ impl Operators<'_> {
             .await
     }
 
-    /// The operators take turns, and each writes a status in its own way.
+    /// Simulates one reconciliation. The operators take turns, and each writes a status in its own way.
     async fn reconcile(&self, turn: usize) -> Result<()> {
         let (one_of_many, one_of_few) = (turn / 4 % self.many, turn / 4 % self.few);
         match turn % 4 {
@@ -212,7 +212,7 @@ impl Operators<'_> {
         }
     }
 
-    /// Flux patches the conditions before its work and after it, each time with the resourceVersion that it has just read.
+    /// Simulates Flux, which patches the conditions before and after its work, each time with the resourceVersion that it has just read.
     async fn patch_under_lock(&self, number: usize, turn: usize) -> Result<()> {
         let flux = self.session.dynamic("kustomize-controller", number);
         let ready = kinds::condition(

@@ -6,7 +6,7 @@ use clap::Args;
 use crate::load::objects::{Leases, RENEWALS_A_DAY};
 use crate::load::{Comparison, Role, Session, Size};
 
-/// The length of each step. It includes one compaction of the store.
+/// The length of each step, in seconds. It includes one compaction of the store.
 const SECONDS: usize = 300;
 const OPERATORS: usize = 10;
 const RENEWALS_A_SECOND: usize = RENEWALS_A_DAY / 86_400;

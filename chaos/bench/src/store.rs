@@ -26,9 +26,9 @@ use report::{Footprint, Summary};
 use server::{Peer, Role};
 pub use server::{Server, Start};
 
-/// How much of the first server's highest rate the open loop asks for.
+/// The request rate of the open-loop case, as a fraction of the first server's highest rate.
 const OPEN_LOOP_SHARE: f64 = 0.8;
-/// Servers are left alone this long after start and load, before a resting footprint counts.
+/// How long servers stay idle after their start or a load, before their resource usage at rest is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone)]
@@ -67,10 +67,10 @@ pub struct StoreArgs {
     /// How long the servers are watched at rest.
     #[arg(long, default_value_t = 10.0)]
     idle_seconds: f64,
-    /// Updates of the churn case; 5000000 is the long form.
+    /// The number of updates in the churn case. A long run uses 5000000.
     #[arg(long, default_value_t = 500_000)]
     churn_updates: u64,
-    /// History is cut off this often while it churns; 60 in the long form.
+    /// The interval between compactions in the churn case. A long run uses 60.
     #[arg(long, default_value_t = 5.0)]
     churn_compact_seconds: f64,
 }
@@ -80,7 +80,7 @@ fn parse_pid(text: &str) -> Result<(String, u32)> {
     Ok((name.to_owned(), pid.parse()?))
 }
 
-/// Runs everything on the calling thread alone.
+/// Runs the store benchmark, using only the calling thread.
 pub fn run(args: StoreArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -178,7 +178,7 @@ async fn measure(args: &StoreArgs) -> Result<()> {
     Ok(())
 }
 
-/// The medians of one case at each server.
+/// Runs the rounds of one case on each server, and returns each server's name with its median results.
 async fn rounds(
     case: &Case,
     servers: &[Server],

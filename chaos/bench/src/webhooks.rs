@@ -62,7 +62,7 @@ async fn load(session: &Session) -> Result<()> {
     Ok(())
 }
 
-/// Runs four steps, and returns the number of their writes.
+/// Runs the four benchmark steps that write pods, and returns the total number of their writes.
 async fn write_pods(session: &Session, prefix: &str, setting: &str) -> Result<usize> {
     let count = session.size.of(400);
     let operator = |n| session.typed("operator", n);

@@ -20,16 +20,16 @@ use crate::messages::{ConfigMap, ObjectMeta};
 const COUNT: usize = 10_000;
 const WRITES_A_SECOND: f64 = 150.0;
 const IDLE_SECONDS: usize = 120;
-/// More than Xebec's log takes before it reuses its segments, and stops filling new ones with zeros.
+/// The megabytes written as a warm-up. They exceed what Xebec's log takes before it reuses segments instead of zero-filling new ones.
 const WARM_UP_MB: usize = 128;
 
-/// A hundred objects an hour.
+/// The number of creations in a day, at a hundred objects an hour.
 const CREATIONS_A_DAY: usize = 2_400;
-/// A hundred objects, each every half hour.
+/// The number of updates in a day, for a hundred objects that are each updated every half hour.
 const UPDATES_A_DAY: usize = 4_800;
-/// A hundred Applications, each every three minutes.
+/// The number of status patches in a day, for a hundred Applications that are each patched every three minutes.
 const STATUS_PATCHES_A_DAY: usize = 48_000;
-/// A hundred Kustomizations, each every ten minutes.
+/// The number of Events in a day, for a hundred Kustomizations that each get one every ten minutes.
 const EVENTS_A_DAY: usize = 14_400;
 
 #[derive(Args)]

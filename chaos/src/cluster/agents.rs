@@ -151,7 +151,7 @@ impl Cluster {
     /// Builds the `xebec halt` command for this node's data directory. The command runs in the node's network namespace, so that it does
     /// not remove the firewall rules of the machine that runs the test.
     pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Command {
-        // The first release has no such command.
+        // The newer program also knows what a node of the older one leaves behind.
         let newer = self.setting.upgrade_to.as_ref();
         let mut command = self.network.hosts[host].command(newer.unwrap_or(&self.setting.program));
         command.args(["halt", "--data-dir"]).arg(agent.data());

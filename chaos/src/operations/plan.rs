@@ -1,4 +1,4 @@
-//! The procedures of the manual, and which of them may come next. Pure.
+//! The procedures of the manual, and the choice of the one that runs next. It does no I/O.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,14 +20,14 @@ pub enum Procedure {
     RotateEncryptionKey,
     RotateCertificates,
     RotateServiceAccountKey,
-    /// The first step of a change of the CA.
+    /// The first step of a CA rotation.
     RotateCa,
-    /// The last step of a change of the CA.
+    /// The last step of a CA rotation.
     FinishCa,
     Snapshot,
     /// One master restores the last snapshot while the others run, and they rejoin.
     Restore,
-    /// The same with a moment of the continuous backup, from before a rotation of the encryption key.
+    /// The cluster is restored from the continuous backup, to a time before a rotation of the encryption key.
     RestoreToTime,
     /// A namespace is deleted, and `xebec undo` brings it back.
     Undo,
@@ -35,7 +35,7 @@ pub enum Procedure {
     TestBackup,
     /// The majority is lost, and the last master becomes the cluster.
     Reset,
-    /// Both masters are lost with their disks.
+    /// Both masters are lost with their disks, and the cluster is recovered from the witness.
     RecoverFromWitness,
     /// All machines restart in turn, with the program of --upgrade-to if there is one.
     Upgrade,
@@ -92,7 +92,7 @@ impl State {
 pub struct Plan {
     state: State,
     given: Option<VecDeque<Procedure>>,
-    /// Drawn without replacement, so that a short run also has most procedures.
+    /// The procedures that are left to draw. They are drawn without replacement, so that a short run also has most of them.
     deck: Vec<Procedure>,
     random: Random,
 }

@@ -220,8 +220,8 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// Returns whether the conflicts in `steps` block the whole undo. In a partial undo, it also marks as conflicts the steps for objects
-    /// that were deleted together with a conflicting owner or namespace, so that they are skipped.
+    /// Returns whether the conflicts in `steps` block the whole undo. A partial undo skips conflicting objects instead. If a skipped
+    /// object is an owner or a namespace, the objects that were deleted with it are skipped too.
     fn resolve_conflicts(&self, steps: &mut [Step]) -> bool {
         if self.caller.query.partial {
             self.leave_out_mixed_namespaces(steps);

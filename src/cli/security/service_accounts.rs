@@ -75,7 +75,7 @@ impl ServiceAccountArgs {
     }
 }
 
-/// The first keys of each file; none without a file.
+/// Reads up to `most` service-account keys from each PEM file. Returns `None` if `files` is empty.
 fn keys(files: &[PathBuf], most: usize) -> Result<Option<TokenKeys>> {
     let mut pems = Vec::new();
     for file in files {

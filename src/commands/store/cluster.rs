@@ -1,4 +1,4 @@
-//! From the cluster's flags to the store's configuration. A flag that contradicts another is refused here.
+//! Converts the peer flags of `xebec store` to the store's configuration, and rejects flags that contradict each other.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::cli::timers::check_times;
 
 const DEFAULT_PEER_ADDRESS: &str = "localhost:2380";
 
-/// Takes the flags over into `config`, whose name is set.
+/// Applies the peer flags to the store's `config`, in which the member's name must already be set.
 pub fn configure(args: &PeerArgs, config: &mut Config) -> Result<()> {
     config.peer_urls = args.initial_advertise_peer_urls.clone();
     config.listen_peer_urls = listen_urls(args);
@@ -27,7 +27,7 @@ pub fn configure(args: &PeerArgs, config: &mut Config) -> Result<()> {
     check_times(args.heartbeat_interval, args.election_timeout)
 }
 
-/// Without `--listen-peer-urls` a member listens where etcd does, if it can: it may stay alone as well.
+/// Returns the peer URLs to listen on, by default etcd's. Without `--initial-cluster`, the default is used only if it can be bound.
 fn listen_urls(args: &PeerArgs) -> Vec<String> {
     if !args.listen_peer_urls.is_empty() || !args.initial_cluster.is_empty() {
         let given = args.listen_peer_urls.clone();

@@ -47,7 +47,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A control plane without a node.
+    /// Starts a control plane without a node.
     pub fn control_plane() -> Result<Self> {
         Self::control_plane_and(&[])
     }
@@ -67,7 +67,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A control plane and a node that runs real containers; needs root.
+    /// Starts a control plane and a node that runs real containers. Needs root.
     pub fn with_node() -> Result<Self> {
         Self::with_node_and(&[])
     }

@@ -57,7 +57,7 @@ impl Setup {
         Network::existing(BRIDGE, self.prefix())
     }
 
-    /// Makes the paths absolute, and checks what clap cannot.
+    /// Makes the setup's paths absolute, and validates the flags in ways that clap cannot.
     fn resolve(mut self) -> Result<Self> {
         let program = self.program.map_or_else(|| crate::beside("xebec"), Ok)?;
         self.program = Some(existing(&program)?);
@@ -96,7 +96,7 @@ pub struct Detached {
 }
 
 impl Detached {
-    /// New processes log into the folder `logs`, or else into the directory.
+    /// Returns a handle to the testbed in `directory`. New processes log into the folder `logs`, or else into `directory`.
     pub fn new(directory: &Path, logs: Option<&Path>) -> Result<Self> {
         Ok(Self {
             directory: std::path::absolute(directory)?,
@@ -308,7 +308,7 @@ fn namespace(last: u8) -> PathBuf {
     Path::new(NAMESPACES).join(format!("{BRIDGE}-{last}"))
 }
 
-/// A new host in the place of any former one. It has the same MAC address, as a machine has after a reboot.
+/// Creates a host that replaces any former one with this address. It has the same MAC address, as a machine has after a reboot.
 fn plug_in(setup: &Setup, last: u8) -> Result<ManuallyDrop<Host>> {
     remove_named(|name| namespace(last).ends_with(name))?;
     let host = ManuallyDrop::new(setup.network().host(last)?);

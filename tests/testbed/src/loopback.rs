@@ -12,8 +12,8 @@ use crate::command::output_async;
 use crate::flags;
 use crate::process::Process;
 
-/// How long a server may take to exit gracefully. An instrumented build writes its profile only on such an exit.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a server may take to exit gracefully, as under systemd. An instrumented build writes its profile only on such an exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A group of servers on loopback, which are killed on drop. Their data is kept.
 #[derive(Default)]

@@ -50,7 +50,7 @@ enum Command {
     },
     /// Plug in a new host in the place of any former one with that address, and print the file of its network namespace.
     Host {
-        /// The last byte of its address.
+        /// The last byte of the host's IP address.
         #[arg(value_parser = clap::value_parser!(u8).range(2..=254))]
         number: u8,
     },

@@ -33,7 +33,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network for a test, which must run as root in a sandbox.
+    /// Creates a network for a test, which must run as root in a sandbox.
     pub fn new() -> Result<Self> {
         ensure_root_in_sandbox()?;
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);

@@ -38,14 +38,14 @@ pub struct Plan {
 /// One machine of a plan.
 pub(crate) struct Planned {
     pub name: String,
-    /// The last byte of its address.
+    /// The last byte of the machine's IP address.
     pub last: u8,
     pub is_master: bool,
     pub has_node: bool,
 }
 
 impl Plan {
-    /// Masters without nodes, and agents.
+    /// Returns a plan with `masters` masters that run no pods, and `agents` agents.
     pub fn new(masters: u8, agents: u8) -> Self {
         Self {
             masters,
@@ -93,7 +93,7 @@ impl Plan {
     }
 }
 
-/// Asks one master through its administrator's kubeconfig.
+/// A client that queries one master with its administrator's kubeconfig.
 pub(crate) struct Admin<'a> {
     program: &'a Path,
     kubeconfig: PathBuf,

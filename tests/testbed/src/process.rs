@@ -76,14 +76,14 @@ impl Process {
         self.send(format!("SIG{name}").parse()?)
     }
 
-    /// Kills the server with SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Stops the server with SIGTERM, and waits for a clean exit.
+    /// Stops the process with SIGTERM, and waits for a clean exit.
     pub fn stop(mut self) -> Result<()> {
         self.signal("TERM")?;
         let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || {

@@ -26,7 +26,7 @@ pub struct CrdSource {
 
 pub struct Crd {
     pub path: String,
-    /// The path of its objects in all namespaces, in the stored version.
+    /// The API path of the CRD's objects in all namespaces, in the stored version.
     pub objects: String,
     pub object: Value,
 }

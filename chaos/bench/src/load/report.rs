@@ -13,9 +13,9 @@ pub enum Role {
     Plain,
     /// How much controllers do in this step depends on timing, so it is compared only as part of the total.
     Varying,
-    /// No client does anything. It is compared only as part of the total.
+    /// A step in which no client does anything. It is compared only as part of the total.
     Idle,
-    /// The step has `count` writes of a kind of which a day has `daily`.
+    /// A step that makes `count` writes of one kind. A real day has `daily` writes of that kind.
     Writes { count: usize, daily: usize },
 }
 

@@ -11,7 +11,7 @@ use crate::etcd_client::{Client, says_it_leads};
 
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// What a member is in its cluster.
+/// The Raft role of a member in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
     Leader,
@@ -22,7 +22,7 @@ pub enum Role {
 pub struct Server {
     pub name: String,
     pub urls: Vec<String>,
-    /// Empty if it runs elsewhere: then nothing is known of its CPU time.
+    /// The IDs of the server's processes. The list is empty if the server runs elsewhere, and its CPU time is then unknown.
     pub pids: Vec<u32>,
     /// The members that were started here.
     cluster: Loopback,
@@ -49,7 +49,7 @@ impl std::str::FromStr for Peer {
 }
 
 impl Peer {
-    /// `pids`: `NAME=PID` of all peers.
+    /// Converts this running cluster to a `Server`. `pids` holds the names and process IDs of all peers, from which it takes its own.
     pub fn server(self, pids: &[(String, u32)]) -> Server {
         let mine = pids.iter().filter(|(name, _)| *name == self.name);
         Server {
@@ -81,7 +81,7 @@ impl std::str::FromStr for Start {
 }
 
 impl Start {
-    /// Starts `members` members below `folder`.
+    /// Starts a cluster of `members` members, with their data below `folder`.
     pub async fn start(
         &self,
         folder: &Path,
@@ -113,8 +113,8 @@ impl Start {
 }
 
 impl Server {
-    /// Lists a member of that role first: a lone client's write takes a longer way through a follower, and servers are
-    /// compared over the same one.
+    /// Moves a member with this `role` to the front of the URLs. A write through a follower takes longer, so the first client must use the
+    /// same role on every server.
     pub async fn begin_at(&mut self, role: Role) -> Result<()> {
         for number in 0..self.urls.len() {
             let client = Client::connect(&self.urls[number]).await?;
@@ -126,7 +126,7 @@ impl Server {
         Ok(())
     }
 
-    /// `count` connections, spread over the members.
+    /// Opens `count` etcd client connections, spread over the members.
     pub async fn connect(&self, count: usize) -> Result<Vec<Client>> {
         if self.urls.is_empty() {
             bail!("{} has no URL", self.name);
@@ -138,7 +138,7 @@ impl Server {
         Ok(clients)
     }
 
-    /// Likewise, for the load.
+    /// Opens `count` connections for the load generator, spread over the members.
     pub async fn wires(&self, count: usize) -> Result<Vec<Wire>> {
         let mut wires = Vec::new();
         for number in 0..count {

@@ -103,21 +103,21 @@ impl ResourceQuota {
         }
         let used = quantities(quota.field(&["status", "used"]));
         if hard.keys().all(|name| used.contains_key(name))
-            && let Ok(used) = exceed(quota, &hard, used, &delta)
+            && let Ok(used) = add_within_quota(quota, &hard, used, &delta)
         {
             return Ok(Some(used));
         }
         // Not counted yet, or counted before something went away: recount before refusing.
         self.catch_up().await?;
         let used = count::usage(&*self.reader, quota);
-        exceed(quota, &hard, used, &delta)
+        add_within_quota(quota, &hard, used, &delta)
             .map(Some)
             .map_err(|reason| forbid(attributes, reason))
     }
 }
 
 /// Adds `delta` to the usage and returns the sum, or an error message if that exceeds the quota.
-fn exceed(
+fn add_within_quota(
     quota: &Value,
     hard: &ResourceList,
     mut used: ResourceList,

@@ -260,7 +260,7 @@ async fn webhooks_see_and_mutate_custom_resources_like_built_in_ones() {
     let mut webhook = server.webhook("things.example.com", &["example.com/things"]);
     webhook["rules"][0]["apiVersions"] = json!(["v1"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
-    let thing = json!({"metadata": {"name": "t"}, "spec": {"given": "g"}});
+    let thing = json!({"apiVersion": "example.com/v2", "kind": "Thing", "metadata": {"name": "t"}, "spec": {"given": "g"}});
     let made = cluster.post(things, &thing).await;
     assert_eq!(made["apiVersion"], "example.com/v2");
     assert_eq!(

@@ -45,7 +45,7 @@ fn autoscaler(minimum: u32, condition: Value) -> Value {
 }
 
 #[test]
-fn table_line_with_a_version_prefix_applies_only_to_that_range_of_kubernetes_versions() {
+fn line_of_an_embedded_data_file_applies_only_to_the_kubernetes_versions_in_its_prefix() {
     let table = "a\n<=36 b\n>=37 c\n>=37 <=37 d\n>=38 e\n";
     let of = |features: Features| lines_of(table, features.version()).collect::<String>();
     assert_eq!([of(OLD), of(NEW)], ["ab", "acd"]);

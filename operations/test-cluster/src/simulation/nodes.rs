@@ -48,7 +48,7 @@ pub(super) async fn run(client: &Client, informers: &Informers) {
         }
         node["status"] = status;
         let node = typed::<Node>(node)?;
-        client.update_status(&node).await.map(drop)
+        client.update_status(&node, &node.status).await.map(drop)
     };
     reconcile(informers.get::<Node>(), queue.clone(), sync).await;
 }

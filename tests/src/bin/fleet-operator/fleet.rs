@@ -1,4 +1,4 @@
-//! What a fleet is, in both versions, and the conversion between them.
+//! The test operator's custom resource `Fleet` in its two versions, and the conversion between them.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::crd::{MergeError, merge_crds};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 pub const GROUP: &str = "navy.example";
 
-/// Ships that sail together.
+/// The desired state of a fleet, which is a group of ships.
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(
     group = "navy.example",
@@ -27,10 +27,10 @@ pub const GROUP: &str = "navy.example";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct FleetSpec {
-    /// How many ships there are.
+    /// The desired number of ships in the fleet.
     #[schemars(range(min = 0, max = 50))]
     pub ships: u32,
-    /// The ship that leads; the operator finds a name where there is none.
+    /// The name of the fleet's leading ship. The operator sets a default if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flagship: Option<String>,
 }
@@ -38,7 +38,7 @@ pub struct FleetSpec {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FleetStatus {
-    /// Ships that are in the roster.
+    /// The number of ships in the fleet's roster.
     pub ships: u32,
     pub observed_generation: i64,
 }
@@ -46,7 +46,7 @@ pub struct FleetStatus {
 mod old {
     use super::*;
 
-    /// As it was: the number of ships was called size.
+    /// The desired state of a fleet in version v1alpha1, where the number of ships is called `size`.
     #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
     #[kube(
         group = "navy.example",
@@ -63,12 +63,12 @@ mod old {
     }
 }
 
-/// Both versions in one CRD; conversion is not in it yet.
+/// Returns the Fleet CRD with both versions, but without its conversion webhook.
 pub fn definition() -> Result<CustomResourceDefinition, MergeError> {
     merge_crds(vec![Fleet::crd(), old::Fleet::crd()], "v1")
 }
 
-/// The same fleet in another version.
+/// Converts a Fleet to the API version `version`. Returns `None` for an unknown version, or for an object without a spec.
 pub fn convert(mut fleet: Value, version: &str) -> Option<Value> {
     let (from, to) = match version.strip_prefix(GROUP)? {
         "/v1" => ("size", "ships"),
