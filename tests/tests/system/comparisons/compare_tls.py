@@ -22,7 +22,7 @@ DIFFERENCES = [
     Difference("The curve P-521", ".*: (curve P-521|key P-521 with TLS 1.2)", "rejected"),
     Difference("Critical policy constraints", ".*: intermediate critical policy constraints", "rejected"),
     Difference("A negative serial number", ".*: leaf negative serial number", "accepted"),
-    Difference("The cluster's CA outside its validity", "agent: root (expired|not valid yet)", "accepted"),
+    Difference("The cluster's CA has expired or is not yet valid", "agent: root (expired|not valid yet)", "accepted"),
     Difference("Several spaces in the status line", ".*: two spaces in the status line", "rejected"),
     Difference("More than 1,000 headers", ".*: 1,200 headers", "rejected"),
     Difference("A header line without a colon", ".*: header without a colon", "accepted"),
