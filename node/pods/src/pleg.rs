@@ -144,27 +144,8 @@ impl Pleg {
                 self.pods.wake(spec::uid(&pod));
             }
         }
-        // Until the API's pods are known, every pod would look orphaned, and would cost two calls to the runtime.
-        if !self.pods.is_synced() {
-            return;
-        }
         for uid in left {
-            self.clean_up_orphan(uid).await;
-        }
-    }
-
-    /// Cleans up the runtime's leftovers of a pod that is gone. A cancelled creation may still have succeeded, and a removal may have
-    /// failed.
-    async fn clean_up_orphan(&self, uid: &str) {
-        let selector = [(labels::POD_UID, uid)];
-        let sandboxes = self.runtime.list_sandboxes(&selector).await;
-        let containers = self.runtime.list_containers(&selector).await;
-        let sandboxes = sandboxes.into_iter().flatten();
-        let containers = containers.into_iter().flatten();
-        let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
-        let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
-        if let Some((labels, annotations)) = all.next() {
-            self.pods.clean_up_orphan(&labels, &annotations);
+            self.pods.clean_up_orphan(uid).await;
         }
     }
 

@@ -43,13 +43,21 @@ impl Pods {
         static_pods
     }
 
-    /// Terminates and removes the runtime's containers and sandboxes of a pod that has no worker, once the API's pods are known.
-    pub(crate) fn clean_up_orphan(
-        &self,
-        labels: &HashMap<String, String>,
-        annotations: &HashMap<String, String>,
-    ) {
-        if let Some((_, pod)) = orphan(labels, annotations).filter(|_| self.is_synced()) {
+    /// Terminates and removes the runtime's containers and sandboxes of a pod that has no worker. A cancelled creation may still have
+    /// succeeded, and a removal may have failed. It does nothing until the API's pods are known, since every pod looks orphaned until then.
+    pub(crate) async fn clean_up_orphan(&self, uid: &str) {
+        if !self.is_synced() {
+            return;
+        }
+        let selector = [(labels::POD_UID, uid)];
+        let sandboxes = self.deps.runtime.list_sandboxes(&selector).await;
+        let containers = self.deps.runtime.list_containers(&selector).await;
+        let sandboxes = sandboxes.into_iter().flatten();
+        let containers = containers.into_iter().flatten();
+        let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
+        let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
+        if let Some((_, pod)) = all.find_map(|(labels, annotations)| orphan(&labels, &annotations))
+        {
             self.clean_up(pod);
         }
     }
