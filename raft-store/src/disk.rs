@@ -52,6 +52,10 @@ pub struct DiskStatus {
     pub free_bytes: u64,
     /// The number of free inodes, or `u64::MAX` on a file system without a limit.
     pub free_inodes: u64,
+    /// The number of free bytes that a low disk needs to recover.
+    pub enough_bytes: u64,
+    /// The number of free inodes that a low disk needs to recover.
+    pub enough_inodes: u64,
     /// Whether the disk has too few free bytes or inodes, or a write is waiting for space.
     pub is_low: bool,
     /// Whether writes that need space are rejected. That is the case if this member's disk is low on space, and the other voters that have
@@ -239,6 +243,8 @@ impl Disk {
         DiskStatus {
             free_bytes: known.free.bytes,
             free_inodes: known.free.inodes,
+            enough_bytes: self.enough().bytes,
+            enough_inodes: self.enough().inodes,
             is_low: known.own.is_low,
             blocks_writes: known.own.blocks_writes,
             is_waiting: self.is_waiting(),

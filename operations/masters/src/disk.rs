@@ -17,9 +17,6 @@ const STALE_AFTER: Duration = Duration::from_secs(8);
 /// period.
 const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
-/// The number of free inodes at which a disk no longer counts as low on them.
-const ENOUGH_INODES: u64 = 320;
-
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
     --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
 const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for three \
@@ -87,9 +84,10 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     if !disk.is_low {
         return None;
     }
-    let inodes = match disk.free_inodes {
-        ENOUGH_INODES.. => String::new(),
-        inodes => format!(", {inodes} inodes"),
+    let inodes = if disk.free_inodes < disk.enough_inodes {
+        format!(", {} inodes", disk.free_inodes)
+    } else {
+        String::new()
     };
     let effect = match (disk.is_waiting, disk.blocks_writes) {
         (true, _) => "this master cannot write at all",
@@ -104,9 +102,16 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
             disk.free_bytes >> 20
         ),
         format!(
-            "delete files on it, or the pods that fill it, until 80 MiB and {ENOUGH_INODES} inodes are free"
+            "delete files on it, or the pods that fill it, until {} are free",
+            enough_space(disk)
         ),
     ))
+}
+
+/// Describes the free space that a full disk needs to recover.
+pub(crate) fn enough_space(disk: &DiskStatus) -> String {
+    let mebibytes = disk.enough_bytes.div_ceil(1 << 20);
+    format!("{mebibytes} MiB and {} inodes", disk.enough_inodes)
 }
 
 /// Returns the cause and the fix of the most severe alarm, if any is raised.
@@ -179,6 +184,7 @@ mod tests {
     fn every_disk_state_has_its_own_problem_message() {
         let cause = |change: fn(&mut DiskStatus)| {
             let mut disk = DiskStatus::default();
+            disk.enough_inodes = 320;
             change(&mut disk);
             disk_problem(&disk, Path::new("/data")).map(|(cause, _)| cause)
         };

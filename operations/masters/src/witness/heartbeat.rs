@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::certificate::Certificate;
 use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
+use crate::disk::enough_space;
 use crate::versions;
 
 /// The interval between the witness's heartbeats. Each heartbeat makes the leader replicate to the members twice, and that replication is a
@@ -50,17 +51,21 @@ impl Heartbeat {
 
     /// Sends heartbeats until the future is dropped.
     pub async fn run(&mut self, quorum: &Check) {
-        let disk = self.health.check(
-            "disk",
-            "delete files on it until 80 MiB and 320 inodes are free",
-        );
+        let disk = self
+            .health
+            .check("disk", "check that disk, and the kernel log");
         loop {
             match self.store.disk_status() {
-                status if status.hung.is_some() => disk.fail_with_fix(
-                    "the disk of the data directory does not respond",
-                    "check that disk, and the kernel log",
+                status if status.hung.is_some() => {
+                    disk.fail("the disk of the data directory does not respond")
+                }
+                status if status.is_low => disk.fail_with_fix(
+                    "the disk of the data directory is full",
+                    format_args!(
+                        "delete files on it until {} are free",
+                        enough_space(&status)
+                    ),
                 ),
-                status if status.is_low => disk.fail("the disk of the data directory is full"),
                 _ => disk.pass(),
             }
             match self.beat().await {
