@@ -353,13 +353,14 @@ async fn start(
     // Not before the store holds the cluster's keys.
     let flush_backup = saving.map(|tasks| start_backups(tasks, lifetime));
     let api = SocketAddr::new(resolved.advertise_address, port);
+    let master = api_vip::master(args, resolved.advertise_address);
     Ok(Running {
         control_plane,
         agent,
         node_shutdown,
         flush_backup,
         follower,
-        api_vip: api_vip::start(args, resolved, settings, store.clone(), pki, stop.clone()),
+        api_vip: api_vip::start(master, health, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
     })
 }

@@ -13,6 +13,7 @@
 
 mod admission;
 mod alarms;
+pub mod api_vip;
 pub mod backups;
 mod bundle;
 mod certificates;
