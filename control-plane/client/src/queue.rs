@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use component_metrics::{QueueMetrics, Queued, Working};
+use health::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-/// Delay after the first failure of a key; doubles with each further one.
-const BASE_DELAY: Duration = Duration::from_millis(5);
-/// The maximum backoff of a key after a failure.
-const MAX_DELAY: Duration = Duration::from_secs(1000);
+/// The delays before a key that has failed is processed again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
 /// The cap on delays, which come from user input. It is small enough to be added to the clock without overflow.
 const LONGEST_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -119,11 +118,8 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
                 metrics.retried();
             }
             let failures = state.failures.entry(key.clone()).or_default();
-            let delay = BASE_DELAY
-                .saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX))
-                .min(MAX_DELAY);
             *failures = failures.saturating_add(1);
-            delay
+            BACKOFF.after(*failures)
         };
         self.add_after(key, delay);
     }

@@ -99,12 +99,7 @@ impl FailureRecord {
 
 /// Returns the remaining backoff after `failures` failures, the last of which happened at `last`.
 pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Duration {
-    let factor = 1u32
-        .checked_shl(failures.saturating_sub(1))
-        .unwrap_or(u32::MAX);
-    let pause = FAILURE_PAUSE
-        .saturating_mul(factor)
-        .min(LONGEST_FAILURE_PAUSE);
+    let pause = health::Backoff::new(FAILURE_PAUSE, LONGEST_FAILURE_PAUSE).after(failures);
     // The pause is at most ten minutes.
     until(
         now,

@@ -32,6 +32,7 @@ pub async fn aggregate_cluster_roles(
 ) -> Result<(), Status> {
     let client = client.as_user(User::controller(CONTROLLER));
     let mut events = client.backend().watch(GROUP, PLURAL)?.ready_chunks(BATCH);
+    let mut backoff = health::Backoff::new(FIRST_RETRY, LAST_RETRY);
     let mut retry: Option<Duration> = None;
     loop {
         tokio::select! {
@@ -46,9 +47,10 @@ pub async fn aggregate_cluster_roles(
             () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
         }
         retry = if aggregate(&client, &*reader).await {
+            backoff.reset();
             None
         } else {
-            Some(retry.map_or(FIRST_RETRY, |last| LAST_RETRY.min(last * 2)))
+            Some(backoff.next_delay())
         };
     }
 }
