@@ -89,7 +89,7 @@ impl ChildDiffs {
         }
     }
 
-    fn found(self) -> Diff {
+    fn into_diff(self) -> Diff {
         let [removed, modified, added] =
             [self.removed, self.modified, self.added].map(|entries| Entry {
                 member: false,
@@ -175,7 +175,7 @@ fn entries(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Resu
             all.take(element, found);
         }
     }
-    Ok(all.found())
+    Ok(all.into_diff())
 }
 
 fn items(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
@@ -193,7 +193,7 @@ fn items(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result
         let found = one(node.item(), &before, &after).map_err(|error| within(&element, &error))?;
         all.take(element, found);
     }
-    Ok(all.found())
+    Ok(all.into_diff())
 }
 
 /// Compares the items of a keyed list that have one particular key, `before` and `after` a change. If several items have that key, they are

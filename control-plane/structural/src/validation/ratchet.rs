@@ -29,7 +29,7 @@ pub(super) struct Options {
     pub many_selectable: Vec<String>,
 }
 
-fn found(check: impl FnOnce(&mut FieldErrors)) -> bool {
+fn reports_errors(check: impl FnOnce(&mut FieldErrors)) -> bool {
     let mut errors = FieldErrors::new();
     check(&mut errors);
     !errors.is_empty()
@@ -60,12 +60,12 @@ impl Options {
                 options.require_valid_types &=
                     one.type_name().is_empty() || schema::is_type(one.type_name());
                 options.require_atomic_sets &=
-                    !found(|errors| schema::check_set_items(one, &path, errors));
+                    !reports_errors(|errors| schema::check_set_items(one, &path, errors));
                 options.require_sound_keys &=
-                    !found(|errors| schema::check_key_fields(one, &path, errors));
+                    !reports_errors(|errors| schema::check_key_fields(one, &path, errors));
                 false
             });
-            let structural = !found(|errors| structural::validate(old, &path, errors));
+            let structural = !reports_errors(|errors| structural::validate(old, &path, errors));
             options.require_pruned_defaults &= !(structural && defaults::has_unpruned(old));
         }
         let reviews = old.list(&["spec", "conversion", "webhook", "conversionReviewVersions"]);

@@ -78,7 +78,7 @@ impl Enforcer {
         agent: &dyn NodeAgent,
     ) {
         let mut own = self.gate.own.subscribe();
-        let mut kernel = Kernel::found().await;
+        let mut kernel = Kernel::inspect().await;
         let mut outage = None;
         loop {
             kernel.notice_changes().await;
@@ -221,7 +221,7 @@ struct Kernel {
 }
 
 impl Kernel {
-    async fn found() -> Kernel {
+    async fn inspect() -> Kernel {
         let watch = TableWatch::new(&[NAME]).ok();
         let filter = nft::has_rules(FILTER_TABLE, "forward-ingress", "vmap").await;
         let bridge = nft::has_rules(BRIDGE_TABLE, "from-pods", "vmap").await;

@@ -254,7 +254,7 @@ pub(super) mod tests {
         MachineFacts {
             containerd: "/usr/bin/containerd".into(),
             shim: "/usr/bin/containerd-shim-runc-v2".into(),
-            handlers: handlers::found(|name| (name == "runc").then(|| "/usr/sbin/runc".into())),
+            handlers: handlers::detect(|name| (name == "runc").then(|| "/usr/sbin/runc".into())),
             cni_bin_dir: "/usr/lib/cni".into(),
             may_lower_oom_score: false,
             has_selinux: false,

@@ -41,7 +41,7 @@ pub(super) struct Handler {
 
 /// Returns the runtime handlers that are installed. It is an error if runc is not among them.
 pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
-    let handlers = found(|program| {
+    let handlers = detect(|program| {
         let in_toolkit = Some(Path::new(NVIDIA_TOOLKIT).join(program));
         in_toolkit
             .filter(|path| path.is_file())
@@ -57,7 +57,7 @@ pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
     }
 }
 
-pub(super) fn found(find: impl Fn(&str) -> Option<PathBuf>) -> Vec<Handler> {
+pub(super) fn detect(find: impl Fn(&str) -> Option<PathBuf>) -> Vec<Handler> {
     let one = |(name, program, runtime_type)| {
         Some(Handler {
             name,
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn each_installed_oci_runtime_is_configured_as_a_containerd_runtime_handler() {
-        let all = found(|program| (program != "crun").then(|| format!("/bin/{program}").into()));
+        let all = detect(|program| (program != "crun").then(|| format!("/bin/{program}").into()));
         let mut config = Table::new();
         *table_at(&mut config, &RUNTIMES) = runtimes(&all);
         assert!(set_cgroup_driver(&mut config, true));
