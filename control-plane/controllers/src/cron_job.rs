@@ -120,7 +120,10 @@ impl Controller for CronJobController {
         self.sync_active(&mut cron_job, &jobs).await?;
         let result = self.start_due(key, &mut cron_job).await;
         if cron_job.status != cached.status {
-            self.context.client.replace(&cron_job, "status").await?;
+            self.context
+                .client
+                .send_status(&cron_job, &cron_job.status)
+                .await?;
         }
         result.and(cleaned)
     }

@@ -274,7 +274,12 @@ impl NodeLifecycle {
             condition.status = "False".into();
             condition.last_transition_time = Some(Time(now));
         }
-        match self.context.client.replace(&changed, "status").await {
+        match self
+            .context
+            .client
+            .send_status(&changed, &changed.status)
+            .await
+        {
             Ok(_) => self.context.recorder.record(
                 pod,
                 EventType::Warning,

@@ -165,7 +165,7 @@ impl StatefulSetController {
                 let mut set = set.clone();
                 set.status.get_or_insert_default().collision_count =
                     Some(collision_count.unwrap_or(0).saturating_add(1));
-                self.context.client.replace(&set, "status").await?;
+                self.context.client.send_status(&set, &set.status).await?;
                 return Err(Error::NotReady(format!(
                     "the hash of {}'s template collides",
                     set.name()

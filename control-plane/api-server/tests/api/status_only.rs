@@ -3,8 +3,8 @@
 use api_client::{Client, Kind, User};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ReplicationController};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -98,7 +98,14 @@ async fn status_update_without_spec_is_stored_and_admitted_like_one_with_the_who
     compare::<PodDisruptionBudget>(&cluster, spec, "expectedPods", 2).await;
     let mut spec = json!({"manualSelector": true, "selector": selector, "template": template});
     spec["template"]["spec"]["restartPolicy"] = json!("Never");
+    let job = json!({"spec": {"template": spec["template"]}});
     compare::<Job>(&cluster, spec, "active", 2).await;
+    let spec = json!({"schedule": "@daily", "jobTemplate": job});
+    compare::<CronJob>(&cluster, spec, "lastScheduleTime", "2030-01-01T00:00:00Z").await;
+    let mut spec = template["spec"].clone();
+    // The token's volume would get a random name.
+    spec["automountServiceAccountToken"] = json!(false);
+    compare::<Pod>(&cluster, spec, "message", "changed").await;
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "whole"});
     let spec = json!({"scaleTargetRef": target, "maxReplicas": 3});
     compare::<HorizontalPodAutoscaler>(&cluster, spec, "desiredReplicas", 2).await;

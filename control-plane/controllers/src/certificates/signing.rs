@@ -101,7 +101,10 @@ impl Controller for Signing {
                 status.certificate = Some(ByteString(certificate.into_bytes()));
             }
         }
-        self.context.client.replace(&changed, "status").await?;
+        self.context
+            .client
+            .send_status(&changed, &changed.status)
+            .await?;
         Ok(())
     }
 }

@@ -220,7 +220,10 @@ impl PodClaims {
             {
                 let mut claim = ResourceClaim::clone(&claim);
                 reserve_for(&mut claim, pod);
-                self.context.client.replace(&claim, "status").await?;
+                self.context
+                    .client
+                    .send_status(&claim, &claim.status)
+                    .await?;
             }
         }
         Ok(())

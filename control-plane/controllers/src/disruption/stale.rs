@@ -82,7 +82,12 @@ impl Controller for StaleDisruptions {
                 ..PodCondition::default()
             };
         }
-        match self.context.client.replace(&changed, "status").await {
+        match self
+            .context
+            .client
+            .send_status(&changed, &changed.status)
+            .await
+        {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

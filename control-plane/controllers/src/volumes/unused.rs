@@ -67,7 +67,10 @@ impl Controller for UnusedClaims {
         let pods = self.pods.by_index(BY_CLAIM, &key.to_string());
         let is_used = pods.iter().any(|pod| uses(pod, &claim));
         if let Some(changed) = with_condition(&claim, is_used, self.context.now()) {
-            self.context.client.replace(&changed, "status").await?;
+            self.context
+                .client
+                .send_status(&changed, &changed.status)
+                .await?;
         }
         Ok(())
     }
@@ -83,7 +86,10 @@ impl Controller for StaleConditions {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let claim = self.claims.get(key);
         if let Some(changed) = claim.and_then(|claim| without_condition(&claim)) {
-            self.context.client.replace(&changed, "status").await?;
+            self.context
+                .client
+                .send_status(&changed, &changed.status)
+                .await?;
         }
         Ok(())
     }

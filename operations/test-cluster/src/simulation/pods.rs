@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, informers: &Informers, ranges: &[IpNet]
         }
         pod["status"] = status;
         let pod = typed::<Pod>(pod)?;
-        client.replace(&pod, "status").await.map(drop)
+        client.send_status(&pod, &pod.status).await.map(drop)
     };
     reconcile(pods.clone(), queue, sync).await;
 }
