@@ -1,6 +1,7 @@
-//! The cluster under test: members of the store as real processes, and what can be asked of them.
+//! The cluster under test: it runs the store's members as real processes, and sends requests to them.
 //!
-//! Its hosts, processes and faults are the testbed's. Knows flags, addresses and etcd's API; must not know what is tested with it.
+//! The crate `testbed` provides the hosts, processes and faults. This module knows flags, addresses and etcd's API, but must not depend on
+//! the tests that use it.
 
 mod agents;
 mod api;
@@ -31,32 +32,32 @@ pub use member::Member;
 pub use network::Network;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-/// How long one question to one member may take.
+/// The timeout of one request to one member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// A busy machine may take this long for a first start.
+/// The timeout for a member's first start, which allows for a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// The number of round trips that are added to a distant member's time limit, so that it can join, receive the log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the fault `delay` adds to the round trip.
 const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
-/// A member that ends by itself is started again after this.
+/// The delay before a member whose process has exited by itself is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// The components that a cluster under test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Level {
-    /// Members of the store alone, as etcd.
+    /// Only standalone store members, which serve etcd's API.
     Store,
-    /// Masters: a member of the store, an API server, a scheduler and controllers in each.
+    /// Only masters, each with a store member, an API server, a scheduler and controllers.
     Cluster,
-    /// Masters, and nodes that run real containers beside them: databases with volumes.
+    /// Masters, and separate nodes that run real containers. The containers are test databases with volumes.
     Nodes,
-    /// Masters and nodes that go through the manual's procedures in place of faults (root).
+    /// Masters and nodes, on which the manual's operating procedures are performed instead of faults. This needs root.
     Operations,
 }
 
-/// How members are started.
+/// The configuration with which a cluster under test is started.
 #[derive(Clone, Debug)]
 pub struct Setting {
     pub level: Level,
@@ -75,7 +76,7 @@ pub struct Setting {
     pub round_trip: Duration,
     /// The library that delays fsync.
     pub slow_fsync: Option<PathBuf>,
-    /// The library that sets the clock wrong.
+    /// The path of the preloaded library that skews a member's clock.
     pub clock_offset: Option<PathBuf>,
     /// The size of a separate file system for each member's data, so that a fault can fill it.
     pub disk_bytes: Option<u64>,
@@ -105,7 +106,7 @@ impl Setting {
 }
 
 pub struct Cluster {
-    /// The members. They are declared first, so that they stop before the network is removed.
+    /// The cluster's members. This field comes first, so that they are stopped before the network is removed.
     pub members: Vec<Member>,
     pub agents: Vec<Member>,
     delays: Delays,
@@ -113,14 +114,14 @@ pub struct Cluster {
     /// Whether the masters have a virtual IP address and a pool for load balancers.
     pub announces: bool,
     setting: Setting,
-    /// Members that were added again.
+    /// The number of times that a removed store member was added again. It makes each new member's name unique.
     additions: usize,
-    /// How the API of masters is called; the address is that of none of them.
+    /// The admin credentials for the masters' API. The server address in it is replaced by that of the master to call.
     kubeconfig: Option<Kubeconfig>,
 }
 
 impl Cluster {
-    /// Bootstraps a cluster in a folder of its own; what lay there is removed.
+    /// Bootstraps a cluster in the folder that `setting` names. The folder's former content is removed.
     pub async fn start(setting: &Setting) -> Result<Self> {
         ensure!(
             !setting.witness || (setting.level, setting.members) == (Level::Cluster, 3),
@@ -183,7 +184,8 @@ impl Cluster {
         self.network.hosts[number].address
     }
 
-    /// Gives all members the round trip of the setting, and the `delayed` ones a longer one. Clients and nodes stay close.
+    /// Sets the network round-trip time between members to the configured value, and to a longer one for the `delayed` members. Traffic
+    /// with clients and nodes is not delayed.
     pub fn set_round_trips(&mut self, delayed: &[usize]) -> Result<()> {
         let hosts: Vec<_> = self.network.hosts[..self.members.len()].iter().collect();
         self.delays.set(&hosts, |a, b| {
@@ -258,7 +260,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the member answers what needs the others.
+    /// Waits until the member `number` passes a readiness check that depends on the other members. Restarts the member if it exits.
     pub async fn await_response(&mut self, number: usize, limit: Duration) -> Result<()> {
         let deadline = Instant::now() + limit + self.setting.round_trip * START_ROUND_TRIPS;
         loop {
@@ -303,7 +305,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A member that serves clients and is not this one.
+    /// Returns the index of a running member, other than `number`, that serves clients.
     fn another(&mut self, number: usize) -> Result<usize> {
         for at in self.serving() {
             if at != number && self.members[at].runs()? {
@@ -313,7 +315,7 @@ impl Cluster {
         bail!("no other member runs")
     }
 
-    /// Kills all that runs and unmounts what was mounted.
+    /// Kills all processes of the cluster, and unmounts its test disks.
     pub async fn stop(mut self) -> Result<()> {
         for member in &mut self.members {
             member.kill().await?;
@@ -339,7 +341,7 @@ impl Drop for Cluster {
     }
 }
 
-/// One question over a connection of its own.
+/// Makes one unary call of etcd's API at `url`, over a new connection and with a timeout.
 pub async fn ask<A: prost::Message + Default>(
     url: &str,
     method: &str,

@@ -31,8 +31,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone)]
 pub struct FailoverArgs {
-    /// The components to run. Members of the store are under writers, readers and watchers all the time, and everything
-    /// that these saw is checked.
+    /// The components to run. At the level `store`, writers, readers and watchers use the members throughout, and everything that they saw
+    /// is checked.
     #[arg(long, value_enum, default_value_t = Level::Cluster)]
     level: Level,
     #[arg(long, default_value_t = 20)]
@@ -45,12 +45,12 @@ pub struct FailoverArgs {
     /// How the leader is lost.
     #[arg(long, value_enum, default_value_t = Fault::Kill)]
     fault: Fault,
-    /// The server; for the store any that takes etcd's flags [default: `xebec` beside this program].
+    /// The server binary. At the level `store`, it may be any program that takes etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     data_dir: PathBuf,
-    /// Milliseconds by which every member's syncs take longer once the cluster stands (build `slow-fsync` first).
+    /// The delay in milliseconds that is added to every member's fsync once the cluster has started. Build the package `slow-fsync` first.
     #[arg(long, value_name = "MILLIS", default_value_t = 0)]
     fsync_delay: u64,
     /// The longest time that any run may take until writes are accepted, in seconds; 0 for no limit.
@@ -65,7 +65,7 @@ pub struct FailoverArgs {
 enum Fault {
     /// The leader is killed with SIGKILL, so its kernel closes its connections.
     Kill,
-    /// The leader's machine is gone, and sends no packet any more (root).
+    /// The leader's machine disappears from the network, and sends no more packets. This needs root.
     Vanish,
 }
 

@@ -1,8 +1,8 @@
-//! `chaos file-sweep`: each file of a real data directory is removed, truncated, reverted and damaged in turn, on a sole member
-//! and on one of three.
+//! `chaos file-sweep`: removes, truncates, reverts and damages each file of a real data directory in turn. It tests a single-member store,
+//! and one member of a cluster of three.
 //!
-//! Every start must either serve all acknowledged writes or refuse, and after it has refused, putting the file back must restore
-//! everything. The other members must serve throughout.
+//! After each fault, the member must either serve all acknowledged writes or refuse to start. If it refuses, putting the file back must
+//! restore all data. The other members must serve throughout.
 
 mod files;
 
@@ -39,10 +39,11 @@ pub struct FileSweepArgs {
     /// The number of members in each cluster to test.
     #[arg(long, value_delimiter = ',', default_value = "1,3")]
     members: Vec<usize>,
-    /// What is written in each of two runs before the sweep, MiB. With the default, the log no longer holds the first writes.
+    /// The MiB to write in each of the store's two runs before files are damaged. With the default, the log no longer holds the first
+    /// writes.
     #[arg(long, default_value_t = 60)]
     megabytes: u64,
-    /// Only the files whose path contains one of these.
+    /// Damage only the files whose path contains one of these strings.
     #[arg(long, value_delimiter = ',', value_name = "TEXT")]
     files: Vec<String>,
     /// The maximum number of faults on each cluster. The seed decides which ones are injected.
@@ -148,7 +149,7 @@ impl Sweep {
         Ok(())
     }
 
-    /// The faults that change a file of the first member.
+    /// Returns the faults to inject, each with the file of the first member that it changes.
     fn faults(&mut self, args: &FileSweepArgs) -> Result<Vec<(PathBuf, Fault)>> {
         let (saved, older) = (self.saved(0), self.older());
         let mut all = files::list(&saved)?;
@@ -238,7 +239,7 @@ impl Sweep {
         Ok("it refuses, and serves everything with the file put back")
     }
 
-    /// Returns whether the member comes to serve all keys. Fails if it serves anything other than the acknowledged values.
+    /// Waits for the member to serve all keys, and returns whether it did. Fails if it serves anything other than the acknowledged values.
     async fn serves(&mut self, member: usize) -> Result<bool> {
         let (url, deadline) = (
             self.cluster.urls().remove(member),

@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_round_trip_through_their_text_form() {
+    fn chaos_workload_keys_round_trip_through_their_text_form() {
         for (space, _) in SPACES {
             let key = Key::new(space, 17, 1);
             assert_eq!(Key::parse(key.to_string().as_bytes()), Some(key));

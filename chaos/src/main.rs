@@ -1,12 +1,13 @@
-//! The `chaos` command: benchmarks, faults and checkers against real processes through public APIs.
+//! The `chaos` command, which runs benchmarks, fault injection and checkers against real processes, through their public APIs.
 //!
-//! `run` starts members as processes on the testbed's hosts (`cluster`), lets clients work (`load` at etcd's API, `kube` at that of
-//! Kubernetes, `volumes` as databases on real nodes), injects faults by a seeded schedule (`faults`), and records every call and
-//! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject. `power_loss` records
-//! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
-//! `file_sweep` removes, truncates, reverts and damages each file of a data directory in turn.
-//! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load; `operations` follows
-//! the manual's procedures. The benchmarks are the crate `bench`.
+//! `run` starts members as processes on the testbed's hosts (`cluster`), and runs a workload: `load` on etcd's API, `kube` on the
+//! Kubernetes API, or `volumes` with databases on real nodes. It injects faults on a seeded schedule (`faults`), and records every call and
+//! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject.
+//!
+//! `power_loss` records a member's disk operations, builds the disk states that POSIX allows after a power loss, and starts a member on
+//! each. `file_sweep` removes, truncates, reverts and damages each file of a data directory in turn. `failover` and `rollout` measure the
+//! disruption when the leader is killed. `upgrade` upgrades and rolls back under load, and `operations` follows the manual's procedures.
+//! The benchmarks are in the crate `bench`.
 
 mod addresses;
 mod baseline;
@@ -33,7 +34,7 @@ mod volumes;
 use clap::{Parser, Subcommand};
 use testbed::sandbox;
 
-/// Workloads, benchmarks and proofs for Xebec and whatever it is compared with.
+/// Benchmarks and fault injection tests for Xebec and for the servers that it is compared with.
 #[derive(Parser)]
 #[command(name = "chaos", version, max_term_width = 110)]
 struct Cli {
@@ -54,11 +55,12 @@ enum Command {
     Failover(failover::FailoverArgs),
     /// Kill the leading master in the middle of a rolling update on real nodes, under requests that must all be answered.
     Rollout(rollout::RolloutArgs),
-    /// Record a store's disk, and start stores on what losses of power may leave of it; fails if anything is missing.
+    /// Record a store's disk writes, simulate power losses, and start a store on each resulting disk; fails if acknowledged data is
+    /// missing.
     PowerLoss(power_loss::PowerLossArgs),
     /// Remove, truncate, revert and damage each file of a member in turn; fails if a start then serves wrong data, or erases any.
     FileSweep(file_sweep::FileSweepArgs),
-    /// Slow every member's fsync down under load; fails if the store does not bear it.
+    /// Delay every member's fsync under load; fails if the store loses writes or stops serving.
     SlowDisk(slow_disk::SlowDiskArgs),
 }
 

@@ -1,5 +1,5 @@
-//! `chaos planted`: a server with a bug that was planted on purpose must be caught, each by the checker that exists for
-//! it. The server is built with the feature `planted-bugs` and is told the bug by its environment.
+//! `chaos planted`: tests the checkers against a server with deliberate bugs. Each bug must be caught by the checker that is meant to find
+//! it. The server is built with the feature `planted-bugs`, and an environment variable selects the bug.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ pub struct PlantedArgs {
     loopback: bool,
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Leave out the runs without a bug, in which nothing may be found.
+    /// Skip the control runs, in which no bug is enabled and the checkers must find nothing.
     #[arg(long)]
     only_bugs: bool,
 }

@@ -1,7 +1,7 @@
-//! `chaos power-loss`: a store's disk is recorded while clients write and the store is killed and started again; then, for
-//! many moments of the record, a disk is made as a loss of power in that moment may leave it, and a store is started on it.
+//! `chaos power-loss`: records a store's disk operations while clients write and the store is killed and restarted. Then, for many points
+//! in that recording, it builds a disk as a power loss at that point may leave it, and starts a store on the disk.
 //!
-//! It fails if a store does not start, if it lacks what was acknowledged before that moment, or if it has what nobody wrote.
+//! The test fails if a store does not start, lacks a write that was acknowledged before that point, or has data that nobody wrote.
 
 mod alone;
 mod clients;
@@ -22,7 +22,7 @@ use testbed::beside;
 use crate::cluster::{Cluster, Setting, tail};
 use crate::run::in_one_thread;
 
-/// How long a store may take to start on what a loss of power has left.
+/// The timeout for a store to start on its disk after a simulated power loss.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone)]
@@ -33,7 +33,7 @@ pub struct PowerLossArgs {
     /// The number of simulated power losses of a member that receives a snapshot from the others.
     #[arg(long, default_value_t = 50)]
     transfer_points: usize,
-    /// What clients write before each kill, stop or start of a member, MiB.
+    /// The MiB that clients write before each kill, stop or start of a member.
     #[arg(long, default_value_t = 40)]
     megabytes: u64,
     /// The seed that decides which data is written and which unsynced changes are lost.
@@ -42,7 +42,7 @@ pub struct PowerLossArgs {
     /// The store: a program that takes etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// The library that records (package disk-trace) [default: beside this program].
+    /// The library that records disk operations, from the package disk-trace [default: beside this program].
     #[arg(long, value_name = "FILE")]
     shim: Option<PathBuf>,
     /// The folder for the members' data and logs. Its former content is removed.

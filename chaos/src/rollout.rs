@@ -23,7 +23,7 @@ use bindings::Bindings;
 use requests::{Clients, Tally};
 use workload::{await_done, await_gone, await_updated, change};
 
-/// The leader is killed once more than one in `KILL_AT` pods has been updated.
+/// The divisor that decides when the leader is killed: as soon as the rolling update has updated more than `pods / KILL_AT` pods.
 const KILL_AT: usize = 8;
 /// How long a whole rolling update may take on a busy machine.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(240);
@@ -39,7 +39,7 @@ pub struct RolloutArgs {
     /// Nodes that run the pods.
     #[arg(long, default_value_t = 2)]
     agents: usize,
-    /// Pods that the Deployment is scaled to, from a fifth of them.
+    /// The number of pods that the Deployment is scaled up to during the update. It starts with a fifth as many.
     #[arg(long, default_value_t = 50)]
     pods: usize,
     /// The server [default: `xebec` beside this program].
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_are_bound_or_run_twice_are_found() {
+    fn rollout_check_reports_pods_that_were_bound_or_started_twice() {
         assert_eq!(check(&[("1", "a0", "a0"), ("2", "a1", "")]), Ok(2));
         assert_eq!(check(&[]), Err("no pod ran".to_owned()));
         for (bound, ran) in [

@@ -1,4 +1,4 @@
-//! `chaos run`: a cluster, a workload, faults by a seeded schedule, and the verdict on everything that was recorded.
+//! `chaos run`: starts a cluster and a workload, injects faults on a seeded schedule, and checks everything that was recorded.
 
 pub mod end;
 mod text;
@@ -40,7 +40,7 @@ pub struct RunArgs {
         default_value = "mixed"
     )]
     pub faults: Vec<String>,
-    /// At the level `operations`: these procedures in this order, in place of random ones for --minutes.
+    /// At the level `operations`, perform these procedures in this order, instead of random procedures for the duration of --minutes.
     #[arg(long, value_enum, value_name = "LIST", value_delimiter = ',')]
     pub procedures: Vec<operations::Procedure>,
     /// The seed of the fault schedule. Without it, a new seed is chosen.
@@ -49,8 +49,8 @@ pub struct RunArgs {
     /// The server: a program that takes etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// A newer server. At the level `cluster`, masters and real nodes change to it and back while leaders are killed (root). At other
-    /// levels, or with a list of faults, each member runs it from its first rolling restart on.
+    /// A newer server binary. At the level `cluster`, masters and real nodes are upgraded to it and rolled back while leaders are killed,
+    /// which needs root. At other levels, or with a list of faults, each member runs it from its first rolling restart on.
     #[arg(long, value_name = "FILE")]
     pub upgrade_to: Option<PathBuf>,
     /// How long a client may be without a response in an upgrade.
@@ -58,19 +58,20 @@ pub struct RunArgs {
     pub leader_change_seconds: f64,
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Two masters and a witness, at the level `cluster`.
+    /// Run two masters and a witness. This needs the level `cluster`.
     #[arg(long, conflicts_with = "upgrade_to")]
     pub witness: bool,
-    /// Nodes with real containers beside them, at the levels `nodes` and `operations` and in an upgrade.
+    /// The number of nodes that run real containers, in addition to the masters. It applies at the levels `nodes` and `operations`, and in
+    /// an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
     /// The folder for the members' data and logs, and for the history of a failed run. Its former content is removed.
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     pub data_dir: PathBuf,
-    /// Run members on loopback, without faults of the network, even if this may make namespaces.
+    /// Run the members on loopback, without network faults, even if this process is permitted to create network namespaces.
     #[arg(long)]
     pub loopback: bool,
-    /// The round trip between any two members, for the whole run (root).
+    /// The network round-trip time between any two members for the whole run, in milliseconds. This needs root.
     #[arg(long, default_value_t = 0, conflicts_with = "loopback")]
     pub round_trip_ms: u64,
     /// A variable for the members' environment: NAME=VALUE. May be repeated.
@@ -273,7 +274,7 @@ impl RunArgs {
     }
 }
 
-/// The workload of a level.
+/// The running workload of a chaos run. Its kind depends on which components the cluster runs.
 enum Load {
     Store(JoinSet<()>, JoinSet<()>),
     Cluster(Rc<kube::Kube>, kube::Working),

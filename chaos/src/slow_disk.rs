@@ -1,7 +1,7 @@
-//! `chaos slow-disk`: a store under load while every member's fsync is delayed, more and more, and then not any more.
+//! `chaos slow-disk`: runs a store under load, increases the delay of every member's fsync step by step, and then removes the delay.
 //!
-//! It fails if a put is refused or a leader changes at 50 or 200 ms, if an acknowledged put is lost at any delay, if reads
-//! stop, or if the store is not back soon after the disk is.
+//! The test fails if a put is rejected or the leader changes at a delay of 50 or 200 ms, if an acknowledged put is lost at any delay, if
+//! reads stop, or if the store does not accept writes soon after the delay is removed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -57,7 +57,7 @@ struct Seen {
     slowest_read: Cell<Duration>,
     linearizable_reads: Cell<u64>,
     slowest_linearizable: Cell<Duration>,
-    /// The newest acknowledged number of each client.
+    /// The last acknowledged value of each client, by the client's index. Each client writes increasing numbers to its own key.
     newest: RefCell<HashMap<usize, u64>>,
 }
 

@@ -1,7 +1,7 @@
-//! `bench api`: the verbs of a Kubernetes API server, measured by one client whatever server it is.
+//! `bench api`: measures the verbs of any Kubernetes API server, always with the same client.
 //!
-//! The results of upstream beside ours (kube-apiserver 1.36 with etcd 3.6 on a two-core machine shared with the client)
-//! are for orientation; run this against both on one machine for a comparison that counts.
+//! The table shows reference results for upstream (kube-apiserver 1.36 with etcd 3.6 on a two-core machine shared with the client). They
+//! are only a rough guide. For a valid comparison, run the benchmark against both servers on one machine.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,47 +24,47 @@ pub struct ApiArgs {
     /// Kubeconfig of the server under test.
     #[arg(long, value_name = "FILE", required_unless_present = "start")]
     pub kubeconfig: Option<PathBuf>,
-    /// A binary of Xebec, or `scripts/upstream-server.sh`, that is started for each round. May be repeated: the others are compared
-    /// with the first.
+    /// A server to start for each round: a Xebec binary, or `scripts/upstream-server.sh`. May be repeated, to compare further servers with
+    /// the first.
     #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
     pub start: Vec<Start>,
-    /// Masters to start, over which the workers are spread. More than one only of Xebec.
+    /// The number of masters to start. The workers are spread over them. Only Xebec can have more than one.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: u8,
-    /// Rounds of each started server.
+    /// The number of times that each server of --start is started and measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
-    /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
+    /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.
     #[arg(long, value_name = "DIR", default_value = "bench-api")]
     pub data_dir: PathBuf,
     /// Process ids of the server (API server, store, scheduler and controllers), for its CPU time and disk writes. May be repeated.
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pub pid: Vec<u32>,
-    /// Only these parts.
+    /// Run only these parts of the benchmark.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = PARTS)]
     pub only: Vec<String>,
-    /// Operations of each verb.
+    /// The number of requests with which each API verb is measured.
     #[arg(long, default_value_t = 10_000)]
     pub operations: usize,
     #[arg(long, default_value_t = 50)]
     pub workers: usize,
     #[arg(long, default_value_t = 10)]
     pub connections: usize,
-    /// Watchers of the fan-out.
+    /// The number of watchers in the watch fan-out benchmark.
     #[arg(long, default_value_t = 1000)]
     pub watchers: usize,
-    /// Nodes and pods of the scheduling run.
+    /// The number of nodes in the scheduling benchmark. --pods sets its number of pods.
     #[arg(long, default_value_t = 100)]
     pub nodes: usize,
     #[arg(long, default_value_t = 2000)]
     pub pods: usize,
-    /// Definitions of custom resources that are made at once.
+    /// The number of CRDs that the CRD benchmark creates, one after the other.
     #[arg(long, default_value_t = 500)]
     pub definitions: usize,
-    /// Folder of files with definitions to take, under other names, instead of made ones.
+    /// A folder of CRD files. The CRD benchmark then creates renamed copies of these CRDs instead of generated ones.
     #[arg(long, value_name = "FOLDER")]
     pub definitions_from: Option<PathBuf>,
-    /// Leave the definitions there, to measure a start of the server with them.
+    /// Do not delete the benchmark's CRDs at the end, so that a start of the server with them can be measured.
     #[arg(long)]
     pub keep_definitions: bool,
 }
@@ -99,7 +99,7 @@ pub const NAMESPACE: &str = "bench";
 pub const MAPS: &str = "/api/v1/namespaces/bench/configmaps";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// A kind of objects to measure with.
+/// A kind of API object that a benchmark writes: the path of its collection, and a function that builds an object.
 #[derive(Clone, Copy)]
 pub struct Kind {
     pub path: &'static str,

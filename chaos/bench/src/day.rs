@@ -1,4 +1,4 @@
-//! `bench day`: what a small cluster does under GitOps, on any control plane.
+//! `bench day`: simulates a day of a small cluster that is managed by GitOps, on any control plane.
 
 mod objects;
 mod steps;

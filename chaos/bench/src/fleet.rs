@@ -1,5 +1,5 @@
-//! `bench fleet`: a whole cluster's life, on any API server. Simulated kubelets run under the real scheduler and controllers; Deployments
-//! with a Service each are created, rolled and removed, while another client writes.
+//! `bench fleet`: measures the life cycle of workloads in a whole cluster, on any API server. Simulated kubelets run under the real
+//! scheduler and controllers. Deployments, each with a Service, are created, updated and deleted, while another client keeps writing.
 
 mod client;
 mod kubelet;
@@ -31,7 +31,7 @@ const PODS_PER_NODE: usize = 110;
 pub struct FleetArgs {
     #[command(flatten)]
     servers: Servers,
-    /// The sizes to run.
+    /// The cluster sizes to benchmark, each as its numbers of nodes and pods.
     #[arg(
         long,
         value_name = "NODES:PODS",
@@ -42,16 +42,16 @@ pub struct FleetArgs {
     /// Give the workloads anti-affinity, a spread over zones, disruption budgets, NetworkPolicies and a quota, as production charts do.
     #[arg(long)]
     strict: bool,
-    /// How long the cluster is left alone after the creation, twice, and after the removal.
+    /// The length of each idle step, in seconds. Two idle steps follow the creation of the Deployments, and one follows their deletion.
     #[arg(long, default_value_t = 10)]
     rest_seconds: u64,
     /// The timeout of each step. A step that takes longer fails the run.
     #[arg(long, default_value_t = 1800)]
     timeout_seconds: u64,
-    /// Adds the results to this JSON file. Table and plot then show all that it holds.
+    /// Add the results to this JSON file. The table and the plot then include the file's earlier results.
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Writes CPU time and memory by size as an SVG.
+    /// Write an SVG plot of CPU time and memory against the number of pods to this file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
 }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_that_cannot_run_is_rejected() {
+    fn fleet_benchmark_rejects_invalid_numbers_of_nodes_and_pods() {
         assert_eq!(
             "2:220".parse().ok(),
             Some(Size {

@@ -1,6 +1,7 @@
-//! The benchmarks of `chaos bench`: one file per load, and lean clients of both APIs, which chaos uses too.
+//! The benchmarks of `chaos bench`, each in its own module, and lightweight clients for the Kubernetes and etcd APIs, which the chaos tests
+//! use too.
 //!
-//! The testbed starts the servers. This is a library, so that no further program has to be linked.
+//! The crate `testbed` starts the servers. This crate is a library, so that no further program has to be linked.
 
 mod api;
 mod connection;
@@ -44,23 +45,24 @@ pub use watch_events::WatchEvents;
 /// The subcommands of `chaos bench`.
 #[derive(Subcommand)]
 pub enum Bench {
-    /// Any Kubernetes API server: verbs, watch fan-out, scheduling, a webhook, policies, custom resources.
+    /// Measure the verbs, watch fan-out, scheduling, a webhook, policies and custom resources of any Kubernetes API server.
     Api(api::ApiArgs),
-    /// Any control plane: a day under GitOps, with large CRDs, Helm's release Secrets and applies that change nothing.
+    /// Simulate a day of GitOps on any control plane, with large CRDs, Helm's release Secrets and applies that change nothing.
     Day(day::DayArgs),
-    /// Any control plane: simulated nodes, on which Deployments and Services are created, rolled and removed.
+    /// Create, update and delete Deployments with Services on simulated nodes, on any control plane.
     Fleet(fleet::FleetArgs),
-    /// Any control plane: five operators that patch statuses, renew Leases, record Events and run Jobs, under their informers.
+    /// Simulate five operators on any control plane. They patch statuses, renew Leases, record Events and run Jobs while their informers
+    /// watch.
     Operators(operators::OperatorsArgs),
-    /// Any control plane: an idle cluster, and then ten operators that only renew their Leases, in real time.
+    /// Measure any control plane in real time, first while it is idle and then while ten operators only renew their Leases.
     Rest(rest::RestArgs),
-    /// Any control plane: the cost of each kind of lone write, and of a real day of them.
+    /// Measure what each kind of write costs any control plane when writes do not overlap, and estimate the cost of a real day's writes.
     Writes(writes::WritesArgs),
-    /// Any control plane: writes of pods without and with three admission webhooks.
+    /// Measure pod writes on any control plane, without and with three admission webhooks.
     Webhooks(webhooks::WebhooksArgs),
-    /// Any control plane: writes of pods under many watchers with label selectors.
+    /// Measure pod writes on any control plane while many watchers with label selectors are open.
     Selectors(selectors::SelectorsArgs),
-    /// Any servers of etcd's v3 API, one beside the other: puts, gets, ranges, transactions, watches, churn.
+    /// Compare servers of etcd's v3 API on puts, gets, ranges, transactions, watches and continuous updates with compaction.
     Store(store::StoreArgs),
 }
 

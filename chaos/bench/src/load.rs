@@ -31,7 +31,7 @@ pub struct Comparison {
     /// Run Xebec under valgrind, and count its instructions instead of the other costs.
     #[arg(long, conflicts_with_all = ["kubeconfig", "masters", "sync_ms", "compare"])]
     pub instructions: bool,
-    /// Fail, and name the steps, where a later server costs this much more than the first one.
+    /// Fail if a step costs a server this many percent more than it costs the first server, and name such steps.
     #[arg(long, value_name = "PERCENT", conflicts_with = "kubeconfig")]
     tolerance: Option<u16>,
     /// The costs that --tolerance applies to.
@@ -43,7 +43,7 @@ pub struct Comparison {
         requires = "tolerance"
     )]
     compare: Vec<Cost>,
-    /// A step that writes at most this much more is tolerated, because a flush may fall into either of two steps.
+    /// The additional disk writes of a step, in MB, that never count as a regression. A flush may fall into either of two steps.
     #[arg(
         long,
         value_name = "MB",
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_factor_that_cannot_run_is_rejected() {
+    fn benchmark_scale_factor_must_be_a_positive_finite_number() {
         assert_eq!(factor("0.5").ok(), Some(0.5));
         for text in ["0", "-1", "inf", "NaN", "half"] {
             assert!(factor(text).is_err(), "{text}");

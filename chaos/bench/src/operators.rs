@@ -1,5 +1,6 @@
-//! `bench operators`: the steady life of a cluster with five operators. Nobody edits anything. The operators report, renew, ask and run
-//! Jobs, while their informers watch. Each kind of work is a step, so that its cost shows.
+//! `bench operators`: the steady state of a cluster with five operators, in which no user edits anything. The operators patch statuses,
+//! record Events, renew Leases, request and review tokens, and run Jobs, while their informers watch. Each kind of work is measured as a
+//! separate step.
 
 mod jobs;
 mod tokens;
@@ -30,9 +31,9 @@ pub struct OperatorsArgs {
 
 struct Operators<'a> {
     session: &'a Session,
-    /// The number of Applications, of Kustomizations and of Certificates.
+    /// The number of objects of each of the kinds Application (Argo CD), Kustomization (Flux) and Certificate (cert-manager).
     many: usize,
-    /// The number of databases, and of Prometheuses.
+    /// The number of objects of each of the kinds Cluster (CloudNativePG) and Prometheus.
     few: usize,
 }
 

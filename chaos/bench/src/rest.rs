@@ -1,4 +1,5 @@
-//! `bench rest`: a cluster in which nothing happens, in real time. First no client does anything, and then ten operators stay leaders.
+//! `bench rest`: measures an idle cluster in real time. First no client does anything, and then ten operators only renew their leader
+//! election Leases.
 
 use anyhow::Result;
 use clap::Args;

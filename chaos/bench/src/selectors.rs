@@ -1,5 +1,5 @@
-//! `bench selectors`: writes that most watchers do not want. Pods are patched without watchers, and then under watchers that each
-//! select the pods of one application.
+//! `bench selectors`: measures writes that most watchers filter out. Pods are patched first without watchers, and then with watchers that
+//! each select the pods of one application.
 
 use anyhow::Result;
 use clap::Args;

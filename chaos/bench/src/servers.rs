@@ -17,10 +17,11 @@ use super::{Connection, Kubeconfig, cpu};
 
 #[derive(Args)]
 pub struct Servers {
-    /// Kubeconfig of a new cluster without nodes, which keeps the objects. Repeat it to spread the load over several masters.
+    /// The kubeconfig of a new, running cluster without nodes. The benchmark leaves its objects in that cluster. Repeat the flag to spread
+    /// the load over several masters.
     #[arg(long, value_name = "FILE", required_unless_present = "start")]
     kubeconfig: Vec<PathBuf>,
-    /// Process ids of that cluster's control plane, for CPU time, memory and disk writes.
+    /// The process IDs of the control plane that --kubeconfig points to, for measuring its CPU time, memory and disk writes.
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pub pid: Vec<u32>,
     /// A binary of Xebec, or `scripts/upstream-server.sh`, that is started for each run. May be repeated.
@@ -29,16 +30,16 @@ pub struct Servers {
     /// The number of masters to start. Only Xebec can have more than one.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: u8,
-    /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
+    /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.
     #[arg(long, value_name = "DIR", default_value = "bench-api")]
     pub data_dir: PathBuf,
     /// Make each sync take this much longer. It needs a dynamically linked Xebec, and the package slow-fsync built beside this program.
     #[arg(long, value_name = "MILLISECONDS", conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u64).range(1..=1000))]
     sync_ms: Option<u64>,
-    /// Before the load, record small changes until Xebec's journal drops its oldest one.
+    /// Before the benchmark, write small changes until Xebec's change journal is full and drops its oldest entry.
     #[arg(long)]
     full_journal: bool,
-    /// Before the load, write this much, so that the store reuses its log's files [default: 128 for `writes`, otherwise 0]
+    /// Before the benchmark, write this many MB, so that the store reuses its log files [default: 128 for `writes`, otherwise 0]
     #[arg(long, value_name = "MB")]
     pub warm_up_mb: Option<usize>,
 }
@@ -85,7 +86,8 @@ impl Servers {
         Ok(Preload::of(&self.data_dir.canonicalize()?))
     }
 
-    /// Returns a program that runs `start`'s server through the command, and its other subcommands directly.
+    /// Returns `start` with its program replaced by a script that puts the wrapper `command` in front of the subcommand `server`, and runs
+    /// other subcommands directly. If `command` is empty, the program is unchanged.
     fn wrapped(&self, start: &Start, command: &[String]) -> Result<Start> {
         let (name, mut program) = (start.name.clone(), start.program.clone());
         if !command.is_empty() {

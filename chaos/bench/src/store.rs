@@ -1,7 +1,7 @@
-//! `bench store`: servers of etcd's v3 API side by side, driven by one load generator in one run.
+//! `bench store`: compares servers of etcd's v3 API, with one load generator in one run.
 //!
-//! Rounds of the servers alternate, so that whatever else happens on the machine hits all of them; what is printed are
-//! medians over the rounds. Must not know what a server is made of.
+//! The servers take turns round by round, so that other activity on the machine affects all of them alike. The printed results are medians
+//! over the rounds. This module must not depend on how a server is implemented.
 
 mod cases;
 mod churn;
@@ -36,23 +36,23 @@ pub struct StoreArgs {
     /// A cluster that runs already: NAME=http://HOST:PORT[,URL…]. May be repeated.
     #[arg(long, value_name = "NAME=URLS")]
     peer: Vec<Peer>,
-    /// Process of such a cluster, for its CPU time: NAME=PID. May be repeated.
+    /// A process of a cluster given by --peer, for measuring its CPU time: NAME=PID. May be repeated.
     #[arg(long, value_name = "NAME=PID", value_parser = parse_pid)]
     pid: Vec<(String, u32)>,
     /// A server to start here: NAME[=PROGRAM], e.g. etcd, xebec=target/release/xebec. May be repeated; the first server
     /// is what the others are compared with.
     #[arg(long, value_name = "NAME=PROGRAM")]
     start: Vec<Start>,
-    /// Members of each started cluster.
+    /// The number of members in each cluster that the benchmark starts.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
-    /// The member that the first client talks to, at every server; the others go round the members from there.
+    /// The Raft role of the member that the first client connects to, in every cluster. Further clients use the following members in turn.
     #[arg(long, value_name = "ROLE", default_value = "leader")]
     first_client: Role,
-    /// A flag for every started server that is no etcd. May be repeated.
+    /// An additional flag for every server that --start starts, including etcd. May be repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     flag: Vec<String>,
-    /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
+    /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.
     #[arg(long, value_name = "DIR", default_value = "bench-store")]
     data_dir: PathBuf,
     /// Only these cases, e.g. put-1,get-100,idle,churn.
@@ -64,7 +64,7 @@ pub struct StoreArgs {
     /// Length of a round.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// How long the servers are watched at rest.
+    /// How long the resource usage of the idle servers is measured, in seconds.
     #[arg(long, default_value_t = 10.0)]
     idle_seconds: f64,
     /// The number of updates in the churn case. A long run uses 5000000.

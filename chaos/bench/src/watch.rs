@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_counted_regardless_of_chunk_boundaries() {
+    fn watch_events_are_counted_regardless_of_where_the_stream_is_split_into_chunks() {
         let stream = b"\0\0\0\x02ab\0\0\0\x05\0\0\0\x01c";
         for cut in 0..stream.len() {
             let mut events = Events::default();

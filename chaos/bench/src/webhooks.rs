@@ -1,4 +1,5 @@
-//! `bench webhooks`: the life of pods, first without webhooks, and then under one that mutates and two that validate every write.
+//! `bench webhooks`: measures the writes of a pod's life cycle, first without admission webhooks, and then with one mutating and two
+//! validating webhooks on every write.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::load::{Comparison, NAMESPACE, Session, Size};
 use crate::webhook_server::{MUTATE, WebhookServer};
 
 const WRITES_A_SECOND: f64 = 80.0;
-/// The resource of each configuration, and the paths of its webhooks.
+/// The API paths at which the mutating and the validating webhook configuration are created, each with the URL paths of its webhooks.
 const CONFIGURATIONS: [(&str, &[&str]); 2] = [
     (
         "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
@@ -98,7 +99,7 @@ async fn write_pods(session: &Session, prefix: &str, setting: &str) -> Result<us
     Ok(4 * count)
 }
 
-/// Creates the configurations, and waits until every master calls all webhooks.
+/// Creates the mutating and the validating webhook configuration, and waits until every master calls all webhooks.
 async fn register(session: &Session, server: &WebhookServer) -> Result<()> {
     for (resource, paths) in CONFIGURATIONS {
         let webhooks: Value = paths.iter().map(|path| webhook(server, path)).collect();

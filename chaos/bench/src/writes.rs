@@ -1,5 +1,6 @@
-//! `bench writes`: the cost of each kind of lone write, and from that the cost of a real day. In a cluster at work most writes come
-//! alone, share their sync with no other, and cost several times as much as in a flood.
+//! `bench writes`: measures the cost of each kind of write when no writes overlap, and estimates from that the cost of a real day. In a
+//! real cluster, most writes arrive alone and share their disk sync with no other. They then cost several times as much as under heavy
+//! load.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::messages::{ConfigMap, ObjectMeta};
 const COUNT: usize = 10_000;
 const WRITES_A_SECOND: f64 = 150.0;
 const IDLE_SECONDS: usize = 120;
-/// The megabytes written as a warm-up. They exceed what Xebec's log takes before it reuses segments instead of zero-filling new ones.
+/// The megabytes written as a warm-up. They are enough for Xebec's log to begin reusing old segments instead of zero-filling new ones.
 const WARM_UP_MB: usize = 128;
 
 /// The number of creations in a day, at a hundred objects an hour.
@@ -121,7 +122,8 @@ async fn measure(
         .await
 }
 
-/// Sends a ConfigMap of 1 KB with the metadata of the last response. Two writes of it differ in one small value.
+/// Writes a ConfigMap of 1 KB, with the `metadata` that the server returned for its previous write. Successive writes differ in one small
+/// value.
 async fn write_config_map(
     session: &Session,
     method: Method,

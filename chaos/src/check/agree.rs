@@ -37,7 +37,7 @@ mod tests {
     use crate::history::{History, MemberEnd};
 
     #[test]
-    fn members_must_agree_on_hash_and_history() {
+    fn checker_requires_all_store_members_to_end_with_the_same_data_hash_and_event_history() {
         let member = |name: &str, hash, events| MemberEnd {
             name: name.to_owned(),
             hash,

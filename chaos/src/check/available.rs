@@ -46,7 +46,7 @@ mod tests {
     use crate::history::{Call, Operation, Outcome};
 
     #[test]
-    fn consecutive_failed_calls_count_as_one_outage() {
+    fn availability_checker_counts_consecutive_failed_calls_as_one_outage() {
         let call = |&(invoke, done, is_answered): &(u64, u64, bool)| Operation {
             client: 0,
             member: 0,

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_write_may_have_taken_effect() {
+    fn linearizability_checker_allows_that_an_unanswered_write_took_effect() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2).lost_put("a", "2");
         check(&start().read("a", Some("1"), 2), "");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_without_a_response_may_have_happened() {
+    fn linearizability_checker_allows_that_an_unanswered_delete_took_effect() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::new().read("a", None, 1).put("a", "1", 2);

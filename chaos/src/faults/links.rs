@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_partition_kind_drops_the_expected_links() {
+    fn each_kind_of_network_partition_drops_packets_between_the_expected_hosts() {
         let address = |last| Ipv4Addr::new(10, 0, 0, last);
         let links = Links {
             hosts: vec![address(10), address(11), address(12)],

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedule_is_deterministic_for_a_seed_and_contains_every_fault() {
+    fn fault_schedule_is_deterministic_for_a_seed_and_contains_every_kind_of_fault() {
         let kinds: Vec<Kind> = Kind::all().collect();
         let length = Duration::from_secs(600);
         let steps = schedule(7, length, &kinds);

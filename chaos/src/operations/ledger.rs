@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_keeps_what_came_before_the_snapshot_and_removes_what_came_after() {
+    fn restore_check_expects_writes_from_before_the_snapshot_to_exist_and_later_ones_to_be_gone() {
         let write = |ledger: &mut Ledger| {
             let number = ledger.send();
             ledger.acknowledge(number);

@@ -25,7 +25,7 @@ pub enum Procedure {
     /// The last step of a CA rotation.
     FinishCa,
     Snapshot,
-    /// One master restores the last snapshot while the others run, and they rejoin.
+    /// One master restores the last snapshot while the other members are still running. Those members then rejoin it.
     Restore,
     /// The cluster is restored from the continuous backup, to a time before a rotation of the encryption key.
     RestoreToTime,
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_seed_soon_draws_every_procedure() {
+    fn random_plan_of_admin_procedures_soon_includes_every_procedure_for_any_seed() {
         for seed in 0..200 {
             let mut plan = Plan::new(seed, &[], true);
             let drawn: Vec<_> = (0..54).flat_map(|_| plan.next(true).unwrap()).collect();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_order_must_be_possible() {
+    fn plan_of_admin_procedures_rejects_a_restore_before_any_snapshot_was_taken() {
         assert!(
             Plan::new(0, &[Procedure::Restore], false)
                 .next(true)

@@ -36,7 +36,7 @@ impl Operator {
             .map(drop)
     }
 
-    /// Waits until `count` more writes have been acknowledged at the masters' address.
+    /// Waits until `count` more writes have been acknowledged through the masters' virtual IP address.
     pub(super) async fn await_writes(&self, count: u64) -> Result<()> {
         let wanted = self.writer.acknowledged() + count;
         until(SETTLE_LIMIT, async || {

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_writes_must_survive_and_unacknowledged_writes_may() {
+    fn power_loss_check_requires_acknowledged_writes_and_allows_unacknowledged_ones() {
         let attempts = [
             attempt(Some("a"), 10, Some(20)),
             attempt(None, 30, Some(40)),

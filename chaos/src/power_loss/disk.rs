@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_changes_survive_and_unsynced_changes_may_be_lost() {
+    fn simulated_power_loss_keeps_synced_changes_and_may_lose_unsynced_ones() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_rename_the_name_has_either_the_old_or_the_new_file() {
+    fn power_loss_after_a_rename_leaves_either_the_old_or_the_new_file_at_the_target_path() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");

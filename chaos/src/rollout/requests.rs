@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_without_a_successful_response_counts_as_lost() -> Result<()> {
+    fn service_test_client_counts_a_request_without_a_successful_response_as_lost() -> Result<()> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let server = std::thread::spawn(move || -> Result<()> {

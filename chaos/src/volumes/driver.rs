@@ -1,4 +1,4 @@
-//! The project's CSI driver for tests, on all nodes: its volumes move from node to node, as those of a storage system do.
+//! Runs the project's CSI test driver on all nodes. Its volumes can move between nodes, like those of a network storage system.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};

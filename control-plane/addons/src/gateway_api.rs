@@ -32,7 +32,7 @@ pub enum GatewayCrdsError {
 }
 
 impl GatewayCrdsError {
-    /// Returns what the administrator can do instead.
+    /// Returns advice for the administrator on how to install the Gateway API CRDs by hand.
     pub fn fix(&self) -> String {
         format!("unless the cluster has the CRDs, run kubectl apply --server-side -f {RELEASE_URL}")
     }

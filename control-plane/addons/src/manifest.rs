@@ -234,7 +234,7 @@ mod tests {
         r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "uid": "1"}}"#;
 
     #[test]
-    fn yaml_json_and_list_forms_parse_to_the_same_objects() {
+    fn addon_manifest_parses_to_the_same_objects_whether_written_as_yaml_json_or_a_list() {
         let plain = Manifest::parse(&format!("{YAML}---\n{YAML}")).unwrap();
         assert_eq!(decompress(&plain.compressed).unwrap().len(), 2);
         for text in [

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_that_deletes_an_object_is_safe_in_a_shell() {
+    fn suggested_kubectl_delete_command_quotes_object_names_for_the_shell() {
         #[rustfmt::skip]
     let cases = [
         (["", "Namespace", "", "shop"], "kubectl delete Namespace/shop"),

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn annotations_are_kept_only_at_the_audited_level_and_never_overwritten() {
+    fn audit_annotations_are_recorded_only_at_a_sufficient_audit_level_and_never_overwritten() {
         let recorder = RequestRecorder::default();
         recorder.annotate(AuditLevel::Metadata, "early", || "x".into());
         recorder.audit(AuditLevel::Metadata);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_warnings_are_reported_once() {
+    fn duplicate_api_warnings_of_one_request_are_reported_once() {
         let recorder = RequestRecorder::default();
         for sentence in ["a", "b", "a"] {
             recorder.warn(sentence);

@@ -12,9 +12,9 @@ use super::kinds::{self, Kind};
 use super::{Session, Size};
 use crate::definitions::{folder, made};
 
-/// The number of generated CRDs, with the five that the loads use.
+/// The number of CRDs that the benchmark generates, including the five whose custom resources it writes.
 const COUNT: usize = 64;
-/// The size of the optional fields that each object of a schema has beside those that the loads set, in bytes.
+/// The size in bytes of the unused optional fields that pad each object in a generated CRD's schema.
 const OPTIONAL_BYTES: usize = 4000;
 
 #[derive(Args)]

@@ -66,7 +66,8 @@ impl Cost {
         }
     }
 
-    /// The largest increase that never counts as a regression. Clock ticks are coarse, and periodic work falls into any step.
+    /// Returns the largest increase of this cost that never counts as a regression. Some noise is expected, because CPU time is counted in
+    /// coarse clock ticks and the server's periodic work may fall into any step.
     fn noise(self, tolerance: Tolerance) -> f64 {
         match self {
             Self::Cpu => 0.2,
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_median_beyond_tolerance_and_noise_is_a_regression() {
+    fn benchmark_reports_a_regression_only_if_the_median_cost_exceeds_tolerance_and_noise() {
         for (cost, before, now, expected) in [
             (Cost::Cpu, 10.0, [11.0, 30.0, 11.0], None),
             (Cost::Cpu, 0.1, [0.2; 3], None),
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_varies_counts_only_in_the_total() {
+    fn timing_dependent_benchmark_step_is_checked_for_regressions_only_as_part_of_the_total() {
         assert_eq!(
             compare(Role::Varying, Cost::Cpu, 10.0, [13.0; 3]),
             ["new, all steps: 13.0 CPU s, up from 10.0"]

@@ -23,7 +23,7 @@ const WORKERS: usize = 50;
 /// The number of changes that are written between two checks of whether the server's change journal is full.
 const BATCH: usize = 4000;
 const MOST_BATCHES: usize = 250;
-/// The path of the Events that test writes use, because no change journal records Events.
+/// The API path of the Events that the warm-up and the disk check write. They use Events because the change journal does not record those.
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 const WARM_UP_VALUE_BYTES: usize = 200_000;
 

@@ -32,7 +32,7 @@ pub enum Kind {
     Range,
     /// Reads a key, then puts it if it is unchanged: two requests, counted as one operation.
     ReadModifyWrite,
-    /// Puts that 100 watchers receive. The case counts the delivered events.
+    /// Put requests whose events 100 watchers receive. The benchmark counts the delivered events.
     Watch,
     /// Sends put requests at a fixed rate, to measure their latency.
     OpenLoop,

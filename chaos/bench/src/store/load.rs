@@ -1,4 +1,5 @@
-//! Load: clients that each send their next request when the last is answered (closed loop), or at given times (open loop).
+//! Generates the load of the store benchmark. Each client sends its next request either as soon as the previous one is answered (closed
+//! loop), or at fixed times (open loop).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

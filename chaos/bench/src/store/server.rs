@@ -1,4 +1,4 @@
-//! The servers that are compared: some run already, others are started here with fresh directories on loopback.
+//! The stores that the benchmark compares. Each is either running already, or is started on loopback with empty data directories.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl Peer {
     }
 }
 
-/// `NAME[=PROGRAM]`: a server that is started here. A program named `xebec` is run as `xebec store`.
+/// A server that the benchmark starts, given as `NAME[=PROGRAM]`. In a store benchmark, a program whose file name begins with `xebec` is
+/// run with the subcommand `store`.
 #[derive(Clone, Debug)]
 pub struct Start {
     pub name: String,

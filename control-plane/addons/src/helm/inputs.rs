@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chart_source_cannot_name_a_local_file_or_a_flag() {
+    fn helm_chart_source_cannot_name_a_local_file_or_a_command_line_flag() {
         for path in ["/etc/chart", "../tls", "a/../../tls", "./a", ""] {
             for spec in [
                 json!({"chart": path}),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn set_flags_preserve_value_types_and_commas() {
+    fn helm_set_flags_preserve_the_types_of_values_and_the_commas_in_them() {
         let spec = json!({"set": {"d": r"a,b\,c\\,d", "a": 1, "b": "1", "c": "True"}});
         let expected = [
             "--set=a=1",

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operation_options_serialize_as_upstream_does() {
+    fn create_and_delete_options_for_admission_serialize_to_the_same_json_as_upstream() {
         assert_eq!(
             OperationOptions::create("kubectl", "Strict", true).to_json(),
             json!({

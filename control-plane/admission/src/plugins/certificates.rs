@@ -109,7 +109,8 @@ impl Admission for CertificateSigning {
     }
 }
 
-/// Lets only a PodCertificateRequest's signer change its status. Upstream does this in the kind's strategy, and so answers with 422.
+/// The admission plugin that lets only a PodCertificateRequest's signer change its status. It rejects other users with 422, because
+/// upstream makes this check in the kind's REST strategy.
 pub(super) struct PodCertificateSigning {
     pub(super) authorization: Authorization,
 }

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn claim_binding_and_device_status_need_separate_permissions() {
+    async fn binding_a_resource_claim_and_writing_its_device_status_need_separate_permissions() {
         let objects = Arc::new(Objects::default());
         let status = |users: Value, devices: Value| json!({"status": {"allocation": {"devices": {}}, "reservedFor": users, "devices": devices}});
         let none = || json!([]);

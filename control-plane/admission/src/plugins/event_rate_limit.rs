@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_buckets_refill_up_to_the_burst_and_their_number_is_limited_by_the_cache_size() {
+    fn event_rate_limit_buckets_refill_up_to_the_burst_and_their_number_is_capped_by_cache_size() {
         let limit = serde_json::json!({"type": "User", "qps": 2, "burst": 3, "cacheSize": 2});
         let (mut buckets, start) = (
             Buckets::new(Limit::deserialize(limit).unwrap()),

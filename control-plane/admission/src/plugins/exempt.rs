@@ -1,6 +1,6 @@
-//! Decides which writes are exempt from webhooks and policies. Reviews are exempt from all of them. Webhooks and policies that are stored
-//! in the API also skip the writes that configure them, and the writes that the control plane needs to keep running, so that a bad
-//! configuration can be corrected.
+//! Decides which writes are exempt from webhooks and policies. Token and access reviews are exempt from all policies, and from all webhooks
+//! if the feature gate `ExcludeAdmissionWebhookVirtualResources` is on. Webhooks and policies that are stored in the API also skip the
+//! writes that configure them, and the writes that the control plane needs to keep running, so that a bad configuration can be corrected.
 
 use features::Gate;
 use validation::is_review;

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn policy_author_must_be_allowed_to_read_its_params() {
+    async fn author_of_an_admission_policy_must_be_allowed_to_read_its_parameter_objects() {
         for kind in ["validating", "mutating"] {
             let objects = Arc::new(Objects::default());
             let (policies, bindings) = (

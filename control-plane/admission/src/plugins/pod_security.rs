@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_is_checked_again_when_its_images_change() {
+    fn pod_security_checks_an_updated_pod_again_when_its_images_change() {
         let pod = |image: &str, debuggers: &[&str]| {
             let named = |name: &&str| json!({"name": name, "image": "tools"});
             let debuggers: Vec<Value> = debuggers.iter().map(named).collect();

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_config_determines_the_url_and_the_tls_server_name() {
+    fn webhook_client_config_determines_the_url_and_the_tls_server_name() {
         for (config, url, name) in [
             (
                 json!({"url": "https://a.example/x/"}),

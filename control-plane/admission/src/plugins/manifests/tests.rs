@@ -52,7 +52,7 @@ fn loaded(plugin: &Plugin, documents: &[Value]) -> String {
 }
 
 #[test]
-fn invalid_policy_is_rejected_with_its_file_and_field() {
+fn invalid_admission_policy_manifest_is_rejected_with_an_error_that_names_file_and_field() {
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [policy("b"), binding("b"), policy("a")]});
     let parameters = json!({"name": "c", "parameterNotFoundAction": "Deny"});
     #[rustfmt::skip]

@@ -117,7 +117,7 @@ async fn check(webhook: &Value, rows: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn rules_match_on_operation_group_version_and_resource() {
+async fn admission_rules_match_on_operation_group_version_and_resource() {
     check(
         &json!({"rules": [rule("CREATE,UPDATE /v1/pods,pods/status"), rule("* apps/*/*/*")]}),
         &[
@@ -143,7 +143,7 @@ async fn rules_match_on_operation_group_version_and_resource() {
 }
 
 #[tokio::test]
-async fn rule_scope_treats_namespaces_as_cluster_scoped() {
+async fn admission_rule_scope_treats_namespace_objects_as_cluster_scoped() {
     for (scope, expect) in [
         ("*", ["/v1"; 3]),
         ("Cluster", ["-", "/v1", "/v1"]),
@@ -162,7 +162,7 @@ async fn rule_scope_treats_namespaces_as_cluster_scoped() {
 }
 
 #[tokio::test]
-async fn rule_for_one_version_matches_equivalent_versions() {
+async fn admission_rule_matches_equivalent_api_versions_unless_match_policy_is_exact() {
     let rules = json!([rule("* autoscaling/v2/horizontalpodautoscalers")]);
     let old = "UPDATE autoscaling/v1/horizontalpodautoscalers a/h";
     let new = "UPDATE autoscaling/v2/horizontalpodautoscalers a/h";
@@ -200,7 +200,7 @@ async fn object_and_namespace_selectors_decide_which_writes_match() {
 }
 
 #[tokio::test]
-async fn policy_without_rules_matches_everything_that_it_does_not_exclude() {
+async fn admission_policy_without_resource_rules_matches_every_write_that_it_does_not_exclude() {
     let mut named = rule("DELETE /v1/pods");
     named["resourceNames"] = json!(["p"]);
     let criteria = MatchResources::of_policy(&json!({"excludeResourceRules": [named]}));

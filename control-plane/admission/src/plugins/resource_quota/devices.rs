@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_is_charged_for_the_maximum_devices_that_it_can_get() {
+    fn resource_claim_is_charged_to_quota_for_the_most_devices_that_it_can_be_allocated() {
         let claim = json!({"spec": {"devices": {"requests": [
             {"exactly": {"deviceClassName": "a", "count": 2}},
             {"firstAvailable": [{"deviceClassName": "a", "count": 3}, {"deviceClassName": "a", "count": 1},

@@ -37,7 +37,7 @@ pub(super) struct Webhook {
     pub timeout: Duration,
     /// Whether the webhook has `reinvocationPolicy: IfNeeded`.
     pub reinvoke_if_needed: bool,
-    /// Whether `sideEffects` allows a dry run; none if the field is not set.
+    /// Whether the webhook's `sideEffects` allows it to be called in a dry run, or `None` if that field is not set.
     pub has_no_side_effects: Option<bool>,
     /// The first of the webhook's AdmissionReview versions that this server supports.
     pub review: Option<ReviewVersion>,

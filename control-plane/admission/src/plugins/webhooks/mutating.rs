@@ -18,7 +18,7 @@ use crate::recorder::AuditLevel;
 
 const PLUGIN: &str = MutatingWebhooks::NAME;
 const DOMAIN: &str = "mutation.webhook.admission.k8s.io";
-/// The size from which a patch takes milliseconds to apply.
+/// The size from which a webhook's patch is applied on a blocking thread, because applying it takes milliseconds.
 const LARGE_PATCH_BYTES: usize = 64 << 10;
 
 /// Calls all mutating webhooks that match the write, and applies their patches to the object.

@@ -117,7 +117,7 @@ fn invalid_admission_review_responses_are_rejected() {
 }
 
 #[test]
-fn patch_is_accepted_as_base64_or_as_an_array_of_bytes() {
+fn webhook_response_patch_is_accepted_as_base64_or_as_an_array_of_bytes() {
     for patch in [json!(STANDARD.encode("[]")), json!(b"[]")] {
         let body = json!({
             "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",
@@ -129,7 +129,7 @@ fn patch_is_accepted_as_base64_or_as_an_array_of_bytes() {
 }
 
 #[test]
-fn a_response_must_have_kind_and_version() {
+fn admission_webhook_response_without_kind_and_api_version_is_rejected() {
     let body = br#"{"response": {"uid": "u", "allowed": true}}"#;
     assert_eq!(
         verdict(ReviewVersion::V1, "u", false, body),
