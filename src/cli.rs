@@ -563,7 +563,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn xebec_command_line_definition_passes_the_consistency_checks_of_clap() {
         super::Cli::command().debug_assert();
     }
 }

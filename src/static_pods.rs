@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_errors_name_what_is_wrong() {
+    fn error_for_an_invalid_static_pod_manifest_names_the_problem_in_one_line() {
         let with = |more: &str| format!("{HEAD}{SPEC}  {more}\n");
         for (text, expected) in [
             (String::new(), ""),

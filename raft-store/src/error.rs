@@ -174,8 +174,8 @@ impl Error {
         }
     }
 
-    /// Returns whether every member would return the same error, because it results from applying the command and not from this moment or
-    /// machine.
+    /// Returns whether every member would return the same error. That is the case if the error results from applying the command, and not
+    /// from timing or from the condition of one machine.
     pub fn is_deterministic(&self) -> bool {
         !matches!(
             self,

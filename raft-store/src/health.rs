@@ -33,7 +33,8 @@ pub struct MemberHealth {
     /// Whether the hash of the member's state differs from that of another member, while no majority of members agrees on a hash that would
     /// show which of them is wrong.
     pub hash_mismatch: bool,
-    /// A lower bound on the disk space that the member lacks to receive the leader's state, or 0 if it is not waiting for space.
+    /// The minimum number of additional bytes of disk space that the member needs to receive the leader's state, or 0 if it is not waiting
+    /// for space.
     pub missing_bytes: u64,
     /// The member's latest repairs, oldest first.
     pub repairs: Vec<Repair>,

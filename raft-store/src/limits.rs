@@ -155,8 +155,8 @@ pub const WATCH_BATCH_REVISIONS: usize = 1_000;
 /// it over this size.
 pub const WATCH_BATCH_BYTES: usize = 1024 * 1024;
 
-/// The number of notified watchers from which the dispatch of watch events pauses, so that the following changes are sent in batches. With
-/// at least this many watchers of one change, notifying them takes longer than making the change.
+/// If one dispatch of watch events notifies at least this many watchers, the dispatcher pauses, so that the following changes are sent in
+/// batches. With this many watchers of one change, notifying them takes longer than making the change.
 pub const WATCH_CROWD: usize = 16;
 /// How long changes that have many watchers are collected into one batch before the watchers are notified. Without this pause, the store
 /// would spend all of its time notifying watchers.
@@ -201,7 +201,8 @@ pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 pub const SNAPSHOT_BLOCK_BYTES: usize = 128 * 1024;
 /// The number of snapshot blocks that are read ahead of the snapshot's receiver.
 pub const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
-/// How long a snapshot that a member is receiving keeps the log entries after it from being purged.
+/// The longest time for which the log entries after a snapshot are protected from purging while that snapshot is being sent to another
+/// member.
 pub const SNAPSHOT_HOLDS_LOG: Duration = Duration::from_secs(600);
 /// The size in bytes of the batches of rows in which a database is built from a snapshot.
 pub const BULK_BATCH_BYTES: usize = 1024 * 1024;
@@ -214,7 +215,7 @@ pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
 /// The free space, in bytes, below which a disk counts as low on space. It is enough for the log and for flushes in progress.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// The number of free inodes below which a disk is low.
+/// The number of free inodes below which a disk counts as low on space.
 pub const DISK_RESERVE_INODES: u64 = 256;
 /// The disk space, in bytes, that a member reserves in case its disk becomes full. The member then uses this space to start, and for the
 /// writes that free disk space.

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_size_includes_all_of_its_contents() {
+    fn request_size_of_a_transaction_includes_its_comparisons_and_nested_operations() {
         use pb::request_op::Request;
         let (put, their_put) = puts(500);
         let (range, their_range) = ranges();

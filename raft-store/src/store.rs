@@ -141,7 +141,7 @@ impl Store {
         Box::pin(startup::open(config, options))
     }
 
-    /// Reads keys; linearizable unless `serializable`.
+    /// Reads a range of keys. The read is linearizable unless `request.serializable` is set.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         validate::range(&request)?;
         if !request.serializable {

@@ -211,8 +211,8 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// A comparison that holds if it is true for every key of the range. A missing single key compares as zero, except that a `Value`
-/// comparison then fails.
+/// A comparison in a transaction. It holds if it is true for every key of its range. If the range is a single key that does not exist, the
+/// key's version, revisions and lease count as zero, and a comparison of its `Value` fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     pub range: KeyRange,
@@ -377,7 +377,8 @@ pub struct WatchRequest {
     pub range: KeyRange,
     /// The first revision to deliver, which may be in the future. 0 means the revision after the current one.
     pub start_revision: i64,
-    /// Whether to fill in `prev_kv` also for events that are read from history.
+    /// Whether events that are read from the stored history must include the key's previous state in `prev_kv`. Other events may include it
+    /// in any case.
     pub prev_kv: bool,
     /// Whether to filter out put events.
     pub no_put: bool,

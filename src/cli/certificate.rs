@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_signing_duration_is_at_least_ten_minutes() {
+    fn certificate_signing_duration_below_ten_minutes_is_rejected() {
         let year = control_plane::DEFAULT_SIGNING_DURATION;
         assert_eq!(signing_duration("8760h"), Ok(year));
         assert_eq!(signing_duration("87600h0m0s"), Ok(year * 10));

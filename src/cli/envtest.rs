@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_takes_flags_with_one_dash() {
+    fn envtest_stand_in_for_etcd_accepts_flags_with_a_single_dash() {
         let line = "etcd -data-dir d -wal-dir w -listen-client-urls=http://a";
         let Some(Command::EnvtestEtcd(args)) =
             parse(&Vec::from_iter(line.split(' ').map(OsString::from)))
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flags_are_consistent_and_none_that_works_is_ignored() {
+    fn envtest_flag_definitions_are_valid_and_no_implemented_flag_is_listed_as_ignored() {
         EtcdArgs::command().debug_assert();
         ApiServerArgs::command().debug_assert();
         for name in ApiServerArgs::command()

@@ -119,7 +119,7 @@ fn flags_that_only_etcd_supports_are_reported_as_ignored_or_rejected() {
 }
 
 #[test]
-fn environment_variables_apply_only_where_no_flag_is_given() {
+fn etcd_environment_variables_apply_only_to_settings_that_no_flag_sets() {
     let (line, notices) = parse_line(
         &["--name=flag"],
         &[
@@ -148,7 +148,7 @@ fn environment_variables_apply_only_where_no_flag_is_given() {
 }
 
 #[test]
-fn etcds_config_file_flag_overrides_all_settings_and_xebecs_config_flag_has_lowest_priority() {
+fn etcd_config_file_overrides_flags_and_variables_but_a_xebec_config_file_does_not() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let file = path.display().to_string();
@@ -224,7 +224,7 @@ fn flags_that_xebec_store_implements_are_not_in_the_table_of_unused_etcd_flags()
 }
 
 #[test]
-fn known_flags_record_whether_a_flag_is_boolean_or_takes_a_value() {
+fn etcd_flag_parser_knows_which_flags_are_boolean_and_which_take_a_value() {
     let known = known();
     let check = |name: &str, main: &str, takes, is_time| {
         let flag = known.find(name).expect(name);

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_named_as_with_kubectl() {
+    fn history_command_accepts_object_arguments_in_the_same_forms_as_kubectl() {
         for (line, expect) in [
             ("deploy,svc", Some("deploy,svc")),
             ("deploy web api", Some("deploy/web deploy/api")),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_take_days() {
+    fn history_duration_flags_accept_days_as_a_unit() {
         for (text, hours) in [
             ("7d", Some(168)),
             ("1d12h", Some(36)),

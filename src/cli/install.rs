@@ -186,7 +186,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_installed_keeps_its_meaning() {
+    fn install_converts_command_line_flags_to_saved_settings_with_the_same_meaning() {
         let command = crate::cli::subcommand("agent").no_binary_name(true);
         let line = "--server s --node-label a=1,b=1 --node-label a=2 --node-label a=1,b=1 \
             --kubelet-arg max-pods=7 --seccomp-default --selinux=false --pod-max-pids -1 --pod-manifest-path=";

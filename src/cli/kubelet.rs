@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_flags_that_were_given_reach_the_settings() {
+    fn only_kubelet_flags_given_on_the_command_line_are_passed_to_the_node_settings() {
         let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.flags.0);
         let line = "xebec --pod-max-pids -1 --seccomp-default=false --node-label a=1,b=2 --kubelet-arg --v=2 --selinux";
         let sources = parse(line).unwrap();

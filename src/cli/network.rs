@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_choose_at_the_first_start_and_must_agree_later() {
+    fn network_flags_set_the_cluster_settings_at_the_first_start_and_must_match_them_later() {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = format!("--data-dir={}", directory.path().display());
         let start = |flags: &[&str]| {

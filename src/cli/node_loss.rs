@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_those_of_the_controller() {
+    fn node_lifecycle_flags_have_the_controllers_defaults_and_reject_invalid_values() {
         let given = Flags::parse_from(["xebec"]).node_loss.node_lifecycle();
         assert_eq!(given, NodeLifecycleOptions::default());
         for invalid in ["--node-eviction-rate=-1", "--unhealthy-zone-threshold=NaN"] {

@@ -109,7 +109,7 @@ fn sections(page: &mut String, name: &str, command: &Command) {
 }
 
 #[test]
-fn reference_page_matches_the_generated_help() {
+fn command_line_reference_in_the_docs_matches_the_generated_help() {
     let mut page = INTRODUCTION.to_owned();
     sections(&mut page, "xebec", &Cli::command());
     expect_test::expect_file!["../../docs/reference.md"].assert_eq(&page);

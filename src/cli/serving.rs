@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_request_timeout_is_at_least_a_second() {
+    fn api_request_timeout_below_one_second_is_rejected() {
         let minute = api_server::DEFAULT_REQUEST_TIMEOUT;
         assert_eq!(request_timeout("60s"), Ok(minute));
         assert_eq!(request_timeout("5m0s"), Ok(minute * 5));
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_tls_have_gos_names() {
+    fn tls_version_flag_accepts_only_the_golang_names_of_tls_1_2_and_1_3() {
         assert_eq!(tls_version("VersionTLS12"), Ok(TlsVersion::Tls12));
         assert_eq!(tls_version("VersionTLS13"), Ok(TlsVersion::Tls13));
         for invalid in ["VersionTLS11", "1.3", ""] {

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_is_read_as_etcd_reads_it() {
+    fn auto_compaction_retention_flag_is_parsed_as_etcd_parses_it() {
         let check = |mode, retention: &str, expect: Result<Option<AutoCompaction>, ()>| {
             let args = StateArgs {
                 quota: QuotaArgs {

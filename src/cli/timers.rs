@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_etcd() {
+    fn heartbeat_interval_and_election_timeout_are_validated_as_etcd_validates_them() {
         let check = |heartbeat, election, expect: &str| {
             let found = check_times(heartbeat, election).map_err(|error| error.to_string());
             assert_eq!(found.err().unwrap_or_default(), expect);

@@ -1,4 +1,4 @@
-//! `xebec ctr` and `xebec crictl`: the installed client, aimed at the node's containerd.
+//! The commands `xebec ctr` and `xebec crictl`, which run the installed `ctr` or `crictl` program against the node's containerd.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

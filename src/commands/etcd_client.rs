@@ -8,7 +8,8 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use crate::cli::snapshot::ClientTlsArgs;
 use crate::pem_file;
 
-/// The timeout of a connection. tonic divides it among the addresses of a name, so that a silent one does not block the others.
+/// The timeout for connecting. If a host name has several addresses, tonic divides the timeout among them, so that an address that does not
+/// respond does not block the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {

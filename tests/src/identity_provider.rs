@@ -1,7 +1,8 @@
-//! One HTTPS server on loopback that acts as an OIDC issuer and as the webhooks for tokens, authorization, images and audit.
+//! One HTTPS server on loopback that acts as an OIDC issuer and as the webhooks for token authentication, authorization, image policy and
+//! audit.
 //!
-//! The webhooks require a client certificate. The token `hook:GROUP` authenticates the user `hooked` in that group. The user
-//! `asked:VERB:RESOURCE.GROUP` may do just that, and `asked:*` may do everything.
+//! The webhooks require a client certificate. The token `hook:GROUP` authenticates the user `hooked` in that group. A user named
+//! `asked:VERB:RESOURCE.GROUP` is authorized only for that verb on that resource, and the user `asked:*` is authorized for everything.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::UNIX_EPOCH;

@@ -47,11 +47,11 @@ pub fn over_websocket(request: Builder) -> Builder {
         .header("sec-websocket-key", STANDARD.encode([7; 16]))
 }
 
-/// Returns the messages that a server sends after it has accepted the upgrade, until it closes the WebSocket.
+/// Returns the messages that a server sends after it has accepted the WebSocket upgrade, until it closes the WebSocket.
 ///
 /// # Errors
 ///
-/// The stream breaks off.
+/// Fails if the stream ends without a close frame.
 pub async fn messages_of(response: Response<Body>) -> Result<Vec<Vec<u8>>> {
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     let mut messages = Vec::new();

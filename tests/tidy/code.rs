@@ -60,7 +60,7 @@ fn no_module_is_in_a_mod_rs_file() {
 }
 
 #[test]
-fn source_code_tests_a_bool_with_if_instead_of_match() {
+fn source_code_branches_on_booleans_with_if_and_never_with_match() {
     let mut findings = Vec::new();
     for file in files(&[".rs"]) {
         for (number, line) in file.lines() {

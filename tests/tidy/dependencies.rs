@@ -121,7 +121,7 @@ struct Crate {
     dependencies: Vec<String>,
 }
 
-/// Our crates by name.
+/// Returns the crates of this workspace, keyed by name.
 fn crates() -> BTreeMap<String, Crate> {
     let crates = files(&["Cargo.toml"]).into_iter().map(|file| {
         let section = |name: &'static str| {
@@ -246,7 +246,7 @@ fn node_crates_depend_only_on_lower_layers() {
     report(findings);
 }
 
-/// Returns the names at the crate's root that a file refers to. `path` is the file's path below `src/`.
+/// Returns the names of the top-level modules and items of its own crate that `file` refers to. `path` is the file's path below `src/`.
 fn root_names(file: &File, path: &str) -> Vec<String> {
     let code: String = file
         .product_lines()

@@ -118,8 +118,8 @@ impl Read for EmptyEngine {
     }
 }
 
-/// Fuzzes everything that a start reads from the state: revisions, leases, alarms, the progress of cleanup, the last applied entry, and the
-/// removed members. Returns whether all of it was accepted.
+/// Fuzzes the decoding of everything that a starting member reads from its state database: revisions, leases, alarms, the progress of
+/// compaction cleanup, the last applied entry, and the removed members. Returns whether all of it was accepted.
 fn load_rows(data: &[u8]) -> bool {
     let mut reader = Reader::new(Bytes::copy_from_slice(data));
     let mut writes = WriteSet::default();

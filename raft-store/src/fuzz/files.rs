@@ -53,8 +53,8 @@ impl Drop for Folder {
     }
 }
 
-/// Fuzzes log recovery. The lowest bit of the first byte of `data` requests correct checksums. Segments follow, each but the last preceded
-/// by a two-byte length.
+/// Runs log recovery on one fuzz input, and returns whether the log was accepted. The first byte of `data` holds flags: if its lowest bit
+/// is set, the checksums are corrected first. The log segments follow, and each but the last is preceded by its length in two bytes.
 fn recover(data: &[u8]) -> bool {
     let Some((flags, mut rest)) = data.split_first() else {
         return false;

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_holds_exactly_the_appended_bytes() {
+    fn log_segment_file_holds_exactly_the_bytes_that_were_appended_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::open(dir.path().to_owned(), 4 * 1024 * 1024).unwrap();
         let mut blocks = Blocks::default();

@@ -48,7 +48,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn payload_round_trips_through_compression_or_is_left_uncompressed(runs in vec((vec(any::<u8>(), 0..40), 0..30_usize), 0..9)) {
+        fn log_record_payload_round_trips_through_compression_or_is_left_uncompressed(runs in vec((vec(any::<u8>(), 0..40), 0..30_usize), 0..9)) {
             let plain = Vec::from_iter(runs.iter().flat_map(|(run, times)| run.repeat(*times)));
             let mut out = vec![7];
             if compress(&plain, &mut out) {

@@ -114,7 +114,8 @@ pub struct Shared {
     checkpoint_due: Arc<tokio::sync::Notify>,
     /// The disk of the member, once the member is running.
     pub disk: OnceLock<Arc<Disk>>,
-    /// The first damage that a read has encountered. It is kept here because errors lose their type on the way through openraft.
+    /// The first damage that a read of the log has encountered. It is stored here because openraft does not preserve the type of the errors
+    /// that pass through it.
     pub(super) damage: OnceLock<Damage>,
     metrics: Metrics,
 }
@@ -205,8 +206,8 @@ impl Shared {
         }
     }
 
-    /// Queues the vote for writing, unless it is already queued. The vote is durable once the returned receiver shows it. A vote that is
-    /// not higher than all earlier ones is written only if `must` is set.
+    /// Queues `vote` for writing to the log, unless it is already queued. The vote is durable once it is the value of the returned
+    /// receiver. A vote that is not higher than all earlier ones is written only if `must` is set.
     pub fn queue_vote(&self, vote: Vote, must: bool) -> watch::Receiver<Option<Vote>> {
         let written = self.written_vote.subscribe();
         let mut queue = self.queue.lock();

@@ -70,7 +70,8 @@ impl LogStorage {
 }
 
 impl Offline {
-    /// Reads the log of `member`. Damage is recorded in the result, and only other causes make this fail.
+    /// Reads the Raft log of `member` from `path`. If the log is damaged, the call succeeds and the result records the damage. Any other
+    /// problem is returned as an error.
     pub fn read(path: &Path, member: u64) -> Result<Self, OpenError> {
         let (directory, mut state) = (Directory::read_only(path.to_owned()), State::default());
         let read = if path.try_exists().map_err(OpenError::Log)? {

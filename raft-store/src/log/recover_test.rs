@@ -101,7 +101,7 @@ async fn log_truncated_at_any_byte_keeps_its_complete_records() {
 }
 
 #[tokio::test]
-async fn flipped_byte_is_treated_as_a_torn_tail_or_reported_as_corruption() {
+async fn flipped_byte_in_the_raft_log_is_treated_as_a_torn_write_or_reported_as_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let bytes = sample(&dir.path().join("whole")).await;
     let path = dir.path().join("flipped");
@@ -143,7 +143,7 @@ async fn flipped_byte_is_treated_as_a_torn_tail_or_reported_as_corruption() {
 }
 
 #[tokio::test]
-async fn a_segment_whose_creation_was_interrupted_leaves_no_gap() {
+async fn raft_log_accepts_new_entries_after_a_crash_during_the_creation_of_a_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut bytes = sample(dir.path()).await;
     let end = bytes.len();
@@ -159,7 +159,7 @@ async fn a_segment_whose_creation_was_interrupted_leaves_no_gap() {
 }
 
 #[tokio::test]
-async fn records_truncated_with_a_torn_tail_never_reappear() {
+async fn log_records_that_recovery_discarded_after_a_torn_write_never_reappear() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut bytes = sample(&path).await;
@@ -194,7 +194,7 @@ async fn records_truncated_with_a_torn_tail_never_reappear() {
 }
 
 #[tokio::test]
-async fn truncation_purge_and_votes_survive_a_restart() {
+async fn raft_log_keeps_its_truncations_purges_and_votes_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();
@@ -315,7 +315,7 @@ async fn raft_vote_queued_before_it_is_saved_is_written_once_and_never_replaces_
 }
 
 #[tokio::test]
-async fn another_members_log_is_refused() {
+async fn recovery_rejects_a_raft_log_that_belongs_to_another_member() {
     let dir = tempfile::tempdir().unwrap();
     sample(dir.path()).await;
     let refused = recover(

@@ -33,7 +33,8 @@ impl Offline {
         }
     }
 
-    /// Writes this log durably to the absent directory `to`, without compression, and verifies the copy.
+    /// Writes an uncompressed copy of this log to the directory `to`, which must not exist yet. The copy is synced to disk and then
+    /// verified.
     pub fn rewrite(&self, to: &Path, member: u64) -> Result<(), OpenError> {
         create_empty(to).map_err(OpenError::Log)?;
         let bounds = self.bounds();

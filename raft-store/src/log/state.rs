@@ -69,7 +69,8 @@ impl State {
         }
     }
 
-    /// Truncates the entries after `last` in memory. Their positions are updated when the truncation record is written.
+    /// Removes the log entries after `last` from memory. Their recorded positions on disk are removed later, when the truncation record is
+    /// written.
     pub fn truncate_after(&mut self, last: Option<LogId>) {
         let keep_until = last.map_or(0, |last| last.index + 1);
         while let Some((entry, bytes)) = self.cached.back()

@@ -40,7 +40,8 @@ pub struct Effects {
     pub compacted: bool,
 }
 
-/// Whether a caller is waiting for the results of a command's reads. A follower, or a member that replays its log, skips the reads.
+/// Whether a caller on this member is waiting for the results of a command's reads. If none is, as when another member proposed the command
+/// or the log is being replayed, the reads are skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Respond {
     Wanted,
@@ -232,7 +233,8 @@ impl Mvcc {
         }))
     }
 
-    /// Activates or deactivates an alarm. The response lists the alarm if it is now active, or was deactivated.
+    /// Activates the alarm if `on` is set, and otherwise deactivates it. The response to an activation always lists the alarm. The response
+    /// to a deactivation lists it only if this call has deactivated it.
     fn set_alarm(
         &mut self,
         writes: &mut WriteSet,

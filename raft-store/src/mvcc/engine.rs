@@ -114,7 +114,7 @@ pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Step, EngineError> + 'a;
 pub trait Read {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Visits rows in `[start, end)` in order; no end means all.
+    /// Calls `visit` for the rows of `family` in `[start, end)`, in key order. An `end` of `None` means no upper bound.
     fn scan(
         &self,
         family: Family,

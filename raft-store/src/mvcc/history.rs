@@ -32,8 +32,8 @@ pub fn is_marked(version: i64) -> bool {
 pub enum Past<'a> {
     /// The key has not changed since the requested revision. The bytes are its row in the column family `current`.
     Still(&'a [u8]),
-    /// The key has changed since the requested revision. The field is the revision of a later change of the key. The requested state is the
-    /// one that this change replaced, or one that an earlier change replaced after the key was created.
+    /// The key has changed since the requested revision. The field is the revision of one of those later changes. The requested state is
+    /// found by following the key's history backwards from that change.
     Before(Revision),
 }
 

@@ -140,13 +140,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn version_keys_sort_by_key_then_newest_first(a in key(), b in key(), x in 0..9i64, y in 0..9i64) {
+        fn mvcc_version_keys_sort_by_user_key_and_then_by_newest_revision_first(a in key(), b in key(), x in 0..9i64, y in 0..9i64) {
             let expected = a.cmp(&b).then(y.cmp(&x));
             prop_assert_eq!(version_key(&a, x).cmp(&version_key(&b, y)), expected);
         }
 
         #[test]
-        fn version_keys_round_trip(a in key(), x in 0..i64::MAX) {
+        fn mvcc_version_keys_round_trip_through_their_encoding(a in key(), x in 0..i64::MAX) {
             let raw = version_key(&a, x);
             let (escaped, main) = split_version_key(&raw).unwrap();
             prop_assert_eq!(unescape(escaped), a);

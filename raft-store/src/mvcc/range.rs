@@ -250,7 +250,7 @@ pub fn change(view: &dyn Read, revision: Revision) -> Result<Option<Change>, Eng
         .map_err(EngineError::damaged(Family::Rev))
 }
 
-/// Inclusive start and exclusive end of a range over plain keys.
+/// Returns the inclusive start key and the exclusive end key of `range`, both unescaped. The end is `None` if the range has no upper bound.
 pub fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
     let start = range.key.to_vec();
     let end = match &range.end {

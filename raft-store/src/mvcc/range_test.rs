@@ -180,7 +180,7 @@ fn transaction_comparisons_evaluate_versions_revisions_values_and_leases_of_keys
 }
 
 #[test]
-fn compares_see_the_state_before_the_txn_and_reads_see_its_earlier_writes() {
+fn txn_comparisons_see_the_state_before_it_and_its_reads_see_its_own_earlier_writes() {
     let mut member = Member::new();
     let read = RequestOp::Range(RangeRequest {
         range: KeyRange::single("d"),

@@ -252,7 +252,7 @@ impl Rows {
     }
 }
 
-/// An engine with a row cache in front of it, valid while nothing is written to the engine.
+/// A read view of a storage engine that consults the row cache first. It is valid only as long as nothing is written to the engine.
 pub struct WithRows<'a> {
     base: &'a dyn Read,
     rows: &'a Arc<Mutex<Rows>>,
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_rows_always_match_the_engine() {
+    fn row_cache_always_returns_the_same_rows_as_the_storage_engine() {
         for seed in 0..20 {
             let known = agrees(seed, 12, 1);
             assert!(
@@ -399,14 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_evicted_when_the_cache_is_full() {
+    fn row_cache_matches_the_storage_engine_when_the_rows_exceed_its_capacity() {
         for seed in 0..3 {
             assert!(agrees(seed, 200, limits::KNOWN_ROW_BYTES - 8) > 100);
         }
     }
 
     #[test]
-    fn large_rows_are_not_cached() {
+    fn row_cache_matches_the_storage_engine_when_rows_are_too_large_to_cache() {
         for seed in 0..3 {
             agrees(seed, 12, limits::KNOWN_ROW_BYTES);
         }
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn row_cache_takes_a_range_at_once_if_it_has_room_and_otherwise_on_the_second_request() {
+    fn row_cache_stores_a_key_range_on_the_first_read_if_it_fits_and_otherwise_on_the_second() {
         let mut rows = Rows::default();
         assert!(rows.wants(b"a", Some(b"b"), limits::KNOWN_ROWS_BYTES));
         rows.learn(&Bytes::from_static(b"k"), None);

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_keys_and_too_many_operations_are_rejected() {
+    fn transaction_with_an_empty_key_or_too_many_operations_is_rejected() {
         check(vec![put_op("")], Err(Error::EmptyKey));
         check(
             (0..129).map(|_| delete_op("a", "")).collect(),

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn declared_frame_length_alone_allocates_little_memory() {
+    async fn peer_frame_that_declares_a_huge_length_allocates_little_memory_until_its_body_arrives() {
         let limit = crate::limits::PEER_FRAME_BYTES;
         let mut left = vec![0; HEADER + 100_000];
         left[..4].copy_from_slice(&u32::try_from(limit).unwrap().to_le_bytes());
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_frame_is_read_completely() {
+    async fn large_peer_protocol_frame_is_read_completely() {
         let frame = Frame {
             kind: Kind::Append,
             number: 1,

@@ -83,7 +83,8 @@ pub struct Peers {
     rejected: Mutex<BTreeMap<u64, Rejection>>,
     /// Whether the local member is a learner: a member without a vote.
     learns: AtomicBool,
-    /// The rejection with which another member said that this member can never take part again, if there was one.
+    /// The rejection by which another member has reported that this member is permanently excluded from the cluster, or `None` if none has
+    /// been received.
     excluded: watch::Sender<Option<Rejection>>,
 }
 

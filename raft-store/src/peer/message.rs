@@ -109,7 +109,7 @@ mod tests {
     use crate::raft::{Entry, log_id};
 
     #[test]
-    fn messages_round_trip_and_garbage_is_an_error() {
+    fn peer_messages_round_trip_through_their_encoding_and_invalid_bytes_fail_to_decode() {
         let batch = Batch {
             origin: Origin {
                 member: 1,

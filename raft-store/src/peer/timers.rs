@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_election_timeout_follows_the_round_trip_unless_it_is_fixed() {
+    fn election_timeout_grows_with_the_round_trip_time_unless_fixed_timers_are_configured() {
         for (fixed_timers, round_trip, expected) in [
             (false, 1, 1000),
             (false, 130, 1000),

@@ -19,7 +19,7 @@ pub struct Notices {
 }
 
 impl Notices {
-    /// Notes what is sent to `member`: new entries, and up to where the log is committed.
+    /// Records that the leader has sent `entries` and the commit position `committed` to the follower `member`.
     pub fn sent(&mut self, member: u64, entries: &[Entry], committed: Option<LogId>) {
         let written_by_it = |entry: &&Entry| match &entry.payload {
             Payload::Normal(proposal) => proposal.batch().origin.member == member,

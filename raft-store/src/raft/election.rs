@@ -23,8 +23,8 @@ use crate::Error;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// The number of round trips from a granted pre-vote to the winner's first heartbeat: the pre-vote, the vote, and the leader's
-/// verification.
+/// The number of network round trips that pass between a granted pre-vote and the first heartbeat of the new leader. One is for the
+/// pre-vote, one for the vote, and one for the leader's verification of the follower's log.
 const ROUND_TRIPS_TO_WIN: u32 = 3;
 /// The time after its start during which a member does not stand for election if another member reports more committed entries. If several
 /// members are restored from backups together, the one with the newest data therefore becomes the leader.
@@ -33,7 +33,7 @@ const DEFERS_TO_NEWER: Duration = Duration::from_secs(5);
 pub struct Election {
     prober: Arc<Prober>,
     candidacy: Arc<Candidacy>,
-    /// The time when a leader was last heard from, or `started` until one has been.
+    /// The time at which this member last heard from a leader. Until it has heard from one, this equals `started`.
     heard: watch::Receiver<Instant>,
     started: Instant,
     times: Mutex<Times>,

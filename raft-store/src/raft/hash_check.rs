@@ -114,9 +114,9 @@ impl HashCheck {
         }
     }
 
-    /// Waits until it is worth repeating a comparison of the members' data hashes that ended in a disagreement. That is when the
-    /// disagreement persists, and the voters or their reachability differ from `voters`, which has each voter's id and whether it
-    /// responded. No member gets a copy of the data until the disagreement is resolved.
+    /// Waits until a comparison of the members' data hashes that ended in a disagreement is worth repeating. That is the case if the
+    /// disagreement still exists, and a voter has been added or removed or its reachability has changed. `voters` holds the id of each
+    /// voter at the last comparison, and whether it responded. No member gets a copy of the data until the disagreement is resolved.
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;

@@ -42,8 +42,8 @@ pub enum Query {
     },
 }
 
-/// The leader's permission for a member with damaged data, which is waiting for it, to begin its repair. The leader sends it only right
-/// after a majority that excludes this member has confirmed its leadership.
+/// The leader's permission to begin a repair, sent to a member that has damaged data and is waiting to be repaired. The leader sends it
+/// only right after a majority that excludes that member has confirmed its leadership.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RepairOrder {
     pub vote: Vote,

@@ -145,7 +145,7 @@ impl Reconfigure {
     }
 }
 
-/// Returns whether any voter still counts as active although it has not acknowledged a heartbeat sent after `since`.
+/// Returns whether any other voter is listed as active in `facts`, but has not yet acknowledged a heartbeat that was sent after `since`.
 fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts, since: Instant) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

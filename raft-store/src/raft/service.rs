@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forwarded_batch_is_accepted_only_once_per_term() {
+    fn leader_accepts_a_batch_of_proposals_from_another_member_only_once_per_term() {
         let accepted = Accepted::default();
         let origin = |boot, sequence| Origin {
             member: 1,

@@ -157,7 +157,7 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_or_foreign_snapshot_is_reported_and_changes_nothing() {
+async fn damaged_snapshot_or_one_from_another_cluster_is_rejected_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(dir.path()).await;
     let bytes = bytes_of(&store).await;

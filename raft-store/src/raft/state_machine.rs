@@ -53,8 +53,8 @@ pub struct Applied {
 /// The shared state and channels to which the state machine publishes the results of applying entries.
 pub struct Outputs {
     pub view: Arc<ArcSwap<Applied>>,
-    /// The cache of database rows. It belongs to the view of the state that readers currently use, so its lock is held while that view is
-    /// replaced with a newer one.
+    /// The cache of database rows. Its content must match the view of the state that readers currently use, so its lock is held while that
+    /// view is replaced with a newer one.
     pub rows: Arc<Mutex<Rows>>,
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
@@ -184,8 +184,8 @@ impl StateMachine {
         self.outputs.removed.send_replace(removed);
     }
 
-    /// Writes the applied changes to the engine. After a flush has found the disk full, the engine rejects every batch as a whole until it
-    /// has space.
+    /// Writes the changes of the log entries up to `applied` to the storage engine. If a flush has found the disk full, the engine rejects
+    /// each write batch as a whole, and the write is retried until there is space.
     async fn commit(&mut self, applied: LogId) -> Result<(), EngineError> {
         self.mvcc.save(&mut self.writes);
         save_log_id(&mut self.writes, applied);

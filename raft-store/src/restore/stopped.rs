@@ -62,14 +62,15 @@ pub struct StoppedMember {
     membership: Membership,
     last: LogId,
     term: u64,
-    /// The reason why a start would reject this data, if it would.
+    /// The reason why the member would refuse to start with this data, or `None` if it would start.
     defect: Option<String>,
     // After the engine, which is in it.
     data_dir: DataDir,
 }
 
 impl StoppedMember {
-    /// Fails unless the member would start with this data if it were the only member. Writes nothing.
+    /// Checks that the data in `path` is intact enough for the member to start as the only member of a cluster, and fails if it is not. It
+    /// writes nothing.
     pub fn verify(path: &Path) -> Result<(), RestoreError> {
         let (found, _) = inspect(&lock(path)?)?;
         if is_whole(&found.verdict) {
@@ -127,9 +128,11 @@ impl StoppedMember {
         })
     }
 
-    /// Opens the data only if a restore or a forced new cluster made it a single-member cluster that has never run.
+    /// Opens a stopped member's data only if a restore or a forced new cluster has made it a single-member cluster that has not run yet.
+    /// Returns `None` for any other data.
     ///
-    /// Other data is only read, so this works on a full disk. Its defects are left for [`crate::Store::open`] to report.
+    /// In that case nothing is written, so the call works on a full disk. Any defects of the data are left for [`crate::Store::open`] to
+    /// report.
     pub fn open_if_restored(path: &Path) -> Result<Option<Self>, RestoreError> {
         let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
             return Ok(None);

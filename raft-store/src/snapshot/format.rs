@@ -200,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_as_a_block_never_panics(kind in 0..6u32, raw: Vec<u8>) {
+        fn decoding_arbitrary_bytes_as_a_snapshot_block_never_panics(kind in 0..6u32, raw: Vec<u8>) {
             let sum = checksum(kind, &raw);
             let _ = decode_block(kind, sum, raw.into());
         }

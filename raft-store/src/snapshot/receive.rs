@@ -72,8 +72,8 @@ impl Receiver {
         Ok(())
     }
 
-    /// Ends the transfer: verifies every checksum and that the snapshot is of cluster `cluster_id`. A file that is
-    /// damaged is removed, so that the next transfer begins again. Blocks while it reads.
+    /// Ends the snapshot transfer. It verifies every checksum, and that the snapshot belongs to the cluster `cluster_id`. If that fails,
+    /// the file is removed, so that the next transfer starts from the beginning. The call blocks while it reads the file.
     pub fn finish(self, cluster_id: u64) -> Result<Received, SnapshotError> {
         let checked = self.check(cluster_id);
         if checked.is_err() {
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_must_be_consecutive_and_an_interrupted_transfer_resumes() {
+    fn snapshot_receiver_accepts_only_consecutive_chunks_and_resumes_an_interrupted_transfer() {
         let dir = tempfile::tempdir().unwrap();
         let mut receiver = Receiver::begin(dir.path(), 1).unwrap();
         receiver.write(0, b"abc").unwrap();

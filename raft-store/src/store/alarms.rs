@@ -30,7 +30,7 @@ impl Store {
         alarms
     }
 
-    /// Whether writes that need space are refused now, by an alarm or for a low disk.
+    /// Returns whether writes that need space are currently rejected, because a `NOSPACE` alarm is active or a disk is low on space.
     pub fn is_out_of_space(&self) -> bool {
         self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
     }
@@ -55,7 +55,7 @@ impl Store {
         self.inner.disk.share_reserve(duration);
     }
 
-    /// Activates an alarm and returns it, also if it was active.
+    /// Activates an alarm. The response lists the alarm, even if it was already active.
     pub async fn alarm_activate(
         &self,
         member_id: u64,
@@ -64,7 +64,7 @@ impl Store {
         self.set_alarm(Alarm { member_id, kind }, true).await
     }
 
-    /// Deactivates an alarm and returns it, or none if it was not active.
+    /// Deactivates an alarm. The response lists the alarm if it was active, and is empty otherwise.
     pub async fn alarm_deactivate(
         &self,
         member_id: u64,

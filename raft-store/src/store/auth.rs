@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_does_not_expire_while_it_is_used() {
+    fn auth_token_does_not_expire_while_it_is_used() {
         let (tokens, start) = (Tokens::default(), Instant::now());
         tokens.add(
             &AuthToken {

@@ -38,9 +38,11 @@ impl Delays {
         (!max_delay.is_zero() && !is_paused).then(|| now + max_delay.min(limits::LONGEST_DELAY))
     }
 
-    /// Records that a batch is being proposed `now`; `delayed` is `None` if none of its commands was allowed to wait. Delays are paused if
-    /// too many in a row have gained nothing. A delay has gained nothing if its command stayed alone. Nor has it if all commands arrived
-    /// right after the previous batch and then waited until the deadline: their callers had only been waiting for that batch.
+    /// Records that a batch is being proposed at `now`. `delayed` is `None` if none of its commands was allowed to wait.
+    ///
+    /// Delays are paused after too many in a row have saved no disk sync. A delay has saved none if the batch has only one command. It has
+    /// also saved none if all commands arrived right after the previous batch and then waited until the deadline, because their callers had
+    /// only been waiting for that previous batch.
     pub fn note(&mut self, delayed: Option<DelayedBatch>, now: Instant) {
         let previous = self.last_proposal.replace(now);
         let Some(batch) = delayed else { return };
@@ -84,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_pause_for_workers_that_wait_for_their_responses_but_not_for_independent_clients() {
+    fn write_batching_delay_is_suspended_for_closed_loop_clients_but_not_for_independent_ones() {
         // The size of each batch, the time before it arrives, how long it waits, and whether the delays pause.
         for (commands, gap_millis, waited, pauses) in [
             (4, 20, DELAY, true),
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_commands_wait_until_one_is_due_or_enough_are_queued() {
+    fn delayed_writes_are_held_until_one_reaches_its_deadline_or_enough_are_queued() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
         let enough = [Some(500); limits::DELAYED_COMMANDS];

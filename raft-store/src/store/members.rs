@@ -89,7 +89,7 @@ impl Store {
         self.change_members(Change::Promote { id }).await
     }
 
-    /// Hands leadership to another voter and waits until it leads. Only the leader can.
+    /// Transfers leadership to the voter `target_id`, and waits until that voter is the leader. Fails if this member is not the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Error> {
         self.check_leads()?;
         let raft = &self.inner.node.raft;

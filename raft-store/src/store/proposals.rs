@@ -102,7 +102,7 @@ impl Proposals {
         }
     }
 
-    /// Proposes a command and waits until it was applied here.
+    /// Proposes a command to Raft, and waits until this member has applied it.
     pub async fn propose(&self, command: Command) -> Reply {
         self.propose_in(command, None).await
     }
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queued_commands_are_limited_in_total_size() {
+    async fn proposal_queue_rejects_commands_beyond_its_total_size_limit() {
         let proposals = proposals();
         let large = |bytes: usize| {
             let request = crate::PutRequest {
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_command_is_proposed_with_the_next_command_and_keeps_its_order() {
+    async fn delayed_proposal_shares_a_batch_with_the_next_urgent_proposal_and_stays_ahead_of_it() {
         let proposals = proposals();
         let first = Command::LeaseRevoke { id: 7 };
         let mut delayed = Box::pin(proposals.propose_within(first.clone(), limits::LONGEST_DELAY));

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn large_responses_wait_for_the_budget_and_small_ones_do_not() {
+    async fn large_transaction_responses_wait_for_the_memory_budget_and_small_ones_do_not() {
         let response_budget = ResponseBudget::new(Duration::from_millis(20));
         let most = limits::MAX_TXN_RESPONSE_BYTES;
         let held = [

@@ -21,7 +21,7 @@ use crate::repair::{Contact, Defect, Inspection, Repairs, await_leader, inspect}
 use crate::threads::spawn_blocking;
 use crate::{Bootstrap, Config, Metrics, OpenError, Options, limits};
 
-/// A member whose directory is locked, and whose log and state are not open.
+/// A store member during its startup: its data directory is locked, but its Raft log and state database are not open yet.
 pub struct Startup {
     pub config: Config,
     pub options: Options,
@@ -32,7 +32,8 @@ pub struct Startup {
     is_new: bool,
 }
 
-/// Opens the store. A member with data waits for disk space instead of failing, because a service manager would restart it again and again.
+/// Opens the store. If the disk is full and the member already has data, the call waits for disk space. It does not fail, because a service
+/// manager would then restart the process again and again.
 pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> {
     let has_data = DataDir::has_identity(&config.data_dir);
     let mut attempts = 0;

@@ -20,7 +20,8 @@ pub type Group = Vec<Arc<Queue>>;
 pub struct Index {
     keys: HashMap<Bytes, Group>,
     ranges: HashMap<KeyRange, Group>,
-    /// The nodes of the interval tree, sorted by start. Each holds the largest end in its subtree, where `None` means unbounded.
+    /// The nodes of the interval tree of watched key ranges, sorted by their start keys. Each node holds the largest range end in its
+    /// subtree, where `None` means unbounded.
     tree: Vec<Node>,
     stale: bool,
 }

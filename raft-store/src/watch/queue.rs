@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_overflows_at_its_revision_limit() {
+    fn watcher_queue_overflows_at_its_limit_on_the_number_of_revisions() {
         let queue = queue();
         let full = limits::WATCH_QUEUE_REVISIONS as i64;
         assert!((0..full).all(|at| !queue.push(&revision(at + 2, 0))));

@@ -19,7 +19,7 @@ pub struct Ring {
     bytes: usize,
     max_bytes: usize,
     max_revisions: usize,
-    /// The revision from which the ring is complete. Revisions without events have no entry.
+    /// The oldest revision from which the ring buffer holds all events. Revisions without events have no entry.
     complete_from: i64,
 }
 
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn ring_evicts_the_oldest_revisions_and_reports_them_as_unavailable() {
+    fn watch_event_ring_buffer_evicts_the_oldest_revisions_and_reports_them_as_unavailable() {
         let mut ring = Ring::new(1, usize::MAX, 3);
         ring.push(vec![event(2), event(2), event(3)]);
         ring.push(vec![event(5), event(6)]);

@@ -64,7 +64,7 @@ impl Fault {
     }
 }
 
-/// The scenarios that draw random faults, each with the number of faults that it draws.
+/// The names of the simulation scenarios whose faults are chosen at random, each with its number of faults.
 pub const DRAWN: [(&str, usize); 2] = [("pairs", 2), ("triples", 3)];
 
 const RETURNS_AFTER_PURGE: &str = "only-copy-returns-after-purge";

@@ -167,7 +167,7 @@ impl History {
         self.violations.extend(found);
     }
 
-    /// Checks that every watch received all events that the log has in its ranges of revisions, and nothing else.
+    /// Checks that every watch received exactly the recorded changes of its keys, within the ranges of revisions that it covered.
     fn check_watches(&self, found: &mut Vec<String>) {
         for (at, watch) in self.watches.iter().enumerate() {
             for (from, to) in &watch.shown {
@@ -198,8 +198,8 @@ impl History {
         }
     }
 
-    /// Replays the log, and returns for each key its value after each revision that changed it (`None` after a deletion). Inconsistencies
-    /// are appended to `found`.
+    /// Replays the changes that the watches have recorded, and returns for each key its value after each revision that changed it (`None`
+    /// after a deletion). Inconsistencies are appended to `found`.
     fn replay(&self, found: &mut Vec<String>) -> BTreeMap<String, BTreeMap<i64, Option<Latest>>> {
         let mut states: BTreeMap<String, BTreeMap<i64, Option<Latest>>> = BTreeMap::new();
         for (revision, changes) in &self.log {
@@ -223,7 +223,8 @@ impl History {
         states
     }
 
-    /// Checks that every response matches the state that the log gives for its revision.
+    /// Checks that every response to a client matches the state of the keys at the response's revision. `states` holds those states, as
+    /// replayed from the recorded changes.
     fn check_responses(
         &self,
         states: &BTreeMap<String, BTreeMap<i64, Option<Latest>>>,

@@ -55,7 +55,7 @@ pub struct Host {
     /// Whether the test has tampered with the host's data. If a host without such tampering is repaired, the test counts that as a failure.
     pub tampered: bool,
     /// Whether the host starts serving only after a leader has accepted it and its data hash has been compared with those of the other
-    /// members. A master behaves this way.
+    /// members. The store member embedded in a Xebec master behaves this way.
     pub awaits_leader: bool,
     /// Whether the host has permanently left the simulation.
     pub retired: bool,

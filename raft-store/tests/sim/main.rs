@@ -245,7 +245,7 @@ fn simulation_with_the_same_seed_gives_the_same_output() {
 }
 
 #[test]
-fn every_fixed_fault_scenario_passes() {
+fn simulated_cluster_passes_every_scripted_fault_scenario() {
     for (name, ..) in scenarios::all() {
         let (good, said) = child(1, 0, name, None);
         assert!(good, "{said}{}", replay(1, name));
@@ -253,7 +253,7 @@ fn every_fixed_fault_scenario_passes() {
 }
 
 #[test]
-fn combined_fault_scenarios_pass() {
+fn simulated_cluster_passes_every_scenario_with_simultaneous_faults() {
     for name in combined::names() {
         let (good, said) = verify(1, 0, name, None);
         assert!(good, "{said}{}", replay(1, name));

@@ -228,7 +228,8 @@ impl Net {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Heals all partitions. With `keep`, the data that was held up arrives late; otherwise its connections are reset.
+    /// Heals all network partitions. If `keep` is set, the data that a partition held up is delivered late. Otherwise the connections
+    /// across the partitions are reset.
     pub fn heal(&self, keep: bool) {
         let blocked = std::mem::take(&mut self.lock().blocked);
         if !keep {

@@ -28,7 +28,8 @@ pub struct World {
     pub random: StdRng,
     pub dir: PathBuf,
     pub verbose: bool,
-    /// Whether a member that restarts at another address updates its peer URLs in the cluster by itself, as the member in a master does.
+    /// Whether a member that restarts at another address updates its peer URLs in the cluster by itself, as the store member embedded in a
+    /// Xebec master does.
     pub may_move: bool,
     next_client: u64,
 }

@@ -159,7 +159,7 @@ async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learner_added_to_five_members_is_promoted_only_on_request() {
+async fn learner_added_to_a_five_member_cluster_is_promoted_only_on_request() {
     let mut cluster = Cluster::bootstrap(5).await;
     let url = free_url();
     let added = cluster.member(1).member_add(vec![url.clone()], true);

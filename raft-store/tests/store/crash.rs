@@ -159,7 +159,7 @@ async fn power_loss_at_any_point_of_a_log_write_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_log_is_reported_and_not_served() {
+async fn store_with_a_damaged_raft_log_reports_the_damage_and_does_not_open() {
     let dir = tempfile::tempdir().unwrap();
     let recorded = record(dir.path()).await;
     let to = dir.path().join("damaged");
@@ -190,7 +190,7 @@ async fn damaged_log_is_reported_and_not_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_state_is_reported_and_not_served() {
+async fn damage_to_the_state_database_is_reported_and_no_wrong_data_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let live = dir.path().join("live");
     let store = open(&live).await;

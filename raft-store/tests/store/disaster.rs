@@ -74,7 +74,7 @@ async fn three_members_restored_from_one_snapshot_form_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn survivor_continues_alone_and_the_old_members_cannot_rejoin() {
+async fn surviving_member_forms_a_new_cluster_alone_and_the_old_members_cannot_rejoin() {
     let mut cluster = Cluster::bootstrap(3).await;
     let mut last = 0;
     for n in 0..20 {

@@ -70,7 +70,7 @@ async fn space_of_removed_large_values_is_freed_even_if_a_few_values_remain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_blob_file_is_reported_at_the_start() {
+async fn missing_rocksdb_blob_file_is_reported_when_the_store_opens() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 2).await;
     fs::remove_file(&blob_files(dir.path())[0]).unwrap();
@@ -96,7 +96,7 @@ async fn defragmentation_reclaims_the_space_of_even_a_single_overwritten_large_v
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_blob_is_not_served() {
+async fn reading_a_value_from_a_damaged_rocksdb_blob_file_fails_with_data_loss() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 1).await;
     for file in blob_files(dir.path()) {

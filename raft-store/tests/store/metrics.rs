@@ -96,7 +96,7 @@ async fn watcher_that_starts_in_the_past_counts_as_lagging_until_it_catches_up()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_and_operations_are_counted() {
+async fn store_metrics_count_key_value_operations_and_leases() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     assert_eq!(store.metrics().revision.get(), store.revision());

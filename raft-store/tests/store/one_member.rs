@@ -65,7 +65,7 @@ async fn events_until(watcher: &mut Watcher, revision: i64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn written_data_survives_a_restart() {
+async fn data_written_to_a_single_member_store_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     assert_eq!(store.revision(), 1);
@@ -160,7 +160,7 @@ async fn concurrent_writers_share_log_entries_and_each_gets_its_own_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watch_without_matching_past_events_returns_an_empty_progress_batch() {
+async fn watch_that_asks_for_progress_gets_an_empty_batch_if_no_past_event_matches() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let revision = put(&store, "other", "x").await;
@@ -298,7 +298,7 @@ async fn watch_can_start_at_the_compaction_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_expire_through_the_raft_log() {
+async fn expired_lease_is_revoked_and_its_keys_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.election_timeout = Duration::from_millis(300);

@@ -91,7 +91,7 @@ async fn writes_over_the_quota_are_rejected_until_the_alarm_is_disarmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compaction_frees_space_without_writes() {
+async fn compaction_frees_disk_space_even_if_no_further_write_follows() {
     const VALUE_BYTES: usize = 4_000;
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();

@@ -63,7 +63,7 @@ async fn stopped_member(data_dir: &Path) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_with_missing_files_fails_without_writing_and_succeeds_once_they_are_restored() {
+async fn store_with_missing_files_fails_to_open_changes_nothing_and_opens_once_they_are_back() {
     for moved in [
         &["state/CURRENT"][..],
         &["log"],
@@ -120,7 +120,7 @@ async fn forcing_a_new_cluster_rejects_data_that_the_leader_found_wrong_unless_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn initial_member_starts_with_the_files_left_by_an_older_versions_failed_first_start() {
+async fn new_store_opens_in_a_directory_left_by_a_failed_first_start_of_an_older_version() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.listen_peer_urls = vec!["no address".to_owned()];
@@ -272,7 +272,7 @@ async fn state_and_identity_files_deleted_while_the_member_runs_are_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_directory_that_the_identity_file_does_not_name_is_moved_to_lost_and_found() {
+async fn leftover_state_directory_that_store_json_does_not_name_is_moved_to_lost_and_found() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config::new(dir.path());
     open(&config).await.shutdown().await;

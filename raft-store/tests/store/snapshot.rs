@@ -120,7 +120,7 @@ async fn restoring_a_saved_snapshot_creates_a_new_cluster_with_the_same_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_with_bump_revision_and_mark_compacted_starts_after_all_earlier_revisions() {
+async fn restore_with_a_revision_bump_and_mark_compacted_makes_all_earlier_revisions_unreadable() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");
@@ -262,7 +262,7 @@ async fn failed_restore_gives_a_reason_and_leaves_no_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_restore_the_same_file_agree_on_their_ids() {
+async fn members_restored_from_one_snapshot_get_the_same_cluster_id_and_distinct_member_ids() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");

@@ -60,7 +60,7 @@ fn k3s_command_lines_are_translated_to_xebec_flags() {
 }
 
 #[test]
-fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
+fn unknown_keys_in_a_k3s_config_file_are_skipped_with_one_notice_each() {
     let command = role("agent");
     let mut translation = Translation::new(&command, &Environment::new());
     let keys = [
@@ -82,7 +82,7 @@ fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
 }
 
 #[test]
-fn unsupported_setting_is_reported_without_its_value() {
+fn error_for_an_unsupported_k3s_setting_does_not_reveal_its_value() {
     for (given, expect) in [
         (
             "K3S_DATASTORE_ENDPOINT=mysql://s3cret server",

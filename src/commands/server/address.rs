@@ -30,7 +30,8 @@ pub(super) async fn changed(args: &ServerArgs, resolved: &ResolvedConfig) {
     machine::address_changed(resolved.advertise_address, interface, &resolved.health).await;
 }
 
-/// Returns the address on which the API listens. `0.0.0.0` would not cover an IPv6 advertise address.
+/// Returns the address on which the API server listens. If the bind address is unspecified and the advertised address is IPv6, it is
+/// `[::]`, because `0.0.0.0` would not accept IPv6 connections.
 pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     if args.bind_address.is_unspecified() && advertised.is_ipv6() {
         (Ipv6Addr::UNSPECIFIED, args.https_port).into()

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_initial_cluster_is_read_as_etcd_reads_it() {
+    fn initial_cluster_flags_are_parsed_as_etcd_parses_them() {
         let check = |flags: &[&str], expect: &str| {
             let flags = Flags::parse_from([&["store"], flags].concat()).peers;
             let found = match bootstrap(&flags, "a") {

@@ -21,13 +21,14 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-/// A webhook's logic: it maps the `request` of a review to the `response` without its uid. If it returns null, the server never responds.
+/// The logic of a test webhook. It maps the `request` field of an AdmissionReview to the `response` field, and need not set the `uid`. If
+/// it returns null, the server never responds.
 type Handler = dyn Fn(&Value) -> Value + Send + Sync;
 
 /// A server that handles admission reviews. It redirects `/moved/REST` to `/REST`.
 pub struct HookServer {
     pub address: SocketAddr,
-    /// Base64 of the certificate, as a `caBundle` is written.
+    /// The server's certificate in base64, as the `caBundle` field of a webhook configuration expects it.
     pub ca_bundle: String,
     recorded: Arc<Recorded>,
     _task: AbortOnDropHandle<()>,

@@ -35,10 +35,10 @@ pub struct Setup {
     /// An archive of images that every node imports. May be repeated.
     #[arg(long, value_name = "FILE")]
     images: Vec<PathBuf>,
-    /// The /24 of the hosts. The caller gets its first address.
+    /// The /24 subnet of the testbed's hosts. The machine that runs this command gets its first address.
     #[arg(long, value_name = "ADDRESS", default_value = "172.30.99.0")]
     subnet: Ipv4Addr,
-    /// Make no hosts, and run one master and at most one node at this address of the caller. As root it needs a sandbox.
+    /// Create no network namespaces, and run one master and at most one node at this local address. Under root, this needs a sandbox.
     #[arg(long, conflicts_with = "subnet")]
     address: Option<Ipv4Addr>,
 }
@@ -218,7 +218,7 @@ impl Detached {
         }
     }
 
-    /// Replaces the host whose address ends with this number by a new one. Returns the file of its network namespace.
+    /// Replaces the host whose IP address has the last byte `last` with a new host. Returns the path of the new host's network namespace.
     pub fn host(&self, last: u8) -> Result<PathBuf> {
         let setup = self.load()?.filter(|setup| setup.address.is_none());
         let setup = setup.context("there is no network: run `testbed up` without --address")?;
@@ -226,7 +226,8 @@ impl Detached {
         host.namespace().context("a host has a namespace")
     }
 
-    /// Starts a command in the caller's network under a name. Without one, it starts that name's last command if it has ended.
+    /// Starts `command` as a daemon called `name`, in the caller's network namespace. If `command` is empty, it instead restarts the daemon
+    /// `name` with its previous command, unless that daemon is still running.
     pub fn start(&self, name: &str, command: &[String]) -> Result<()> {
         let daemon = self.daemon(name);
         let Some((program, arguments)) = command.split_first() else {

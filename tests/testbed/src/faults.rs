@@ -1,4 +1,4 @@
-//! The faults that a test can inject, and the mechanisms behind them, which chaos uses too.
+//! The faults that a test can inject, and the mechanisms that inject them. The `chaos` program uses the same mechanisms.
 
 mod delay;
 mod disk;

@@ -50,7 +50,7 @@ pub fn binary() -> Result<PathBuf> {
     built("xebec")
 }
 
-/// The archive of the example's images, built once per target directory.
+/// Returns the path of the archive with the example application's container images. The archive is built once per Cargo target directory.
 pub fn example_images() -> Result<PathBuf> {
     let binary = binary()?;
     let archive = binary
@@ -64,7 +64,7 @@ pub fn example_images() -> Result<PathBuf> {
     Ok(archive)
 }
 
-/// Puts the example's images where an agent with this data directory imports them.
+/// Copies the example application's container images to the folder from which the agent with this data directory imports images.
 pub fn provide_images(data_dir: &Path) -> Result<()> {
     let images = data_dir.join("agent/images");
     std::fs::create_dir_all(&images)?;

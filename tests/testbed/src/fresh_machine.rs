@@ -48,7 +48,7 @@ pub struct FreshMachine {
 }
 
 impl FreshMachine {
-    /// Boots a minimal Debian that has no route beyond its neighbours.
+    /// Boots a minimal Debian on `host`. The machine has no default route, so it reaches only the hosts of its own subnet.
     pub fn boot(host: Host, name: &str) -> Result<Self> {
         host.ip("route delete default")?;
         Self::boot_from(&cache().context("no home")?.join("root"), host, name)

@@ -34,7 +34,7 @@ enum Command {
     Up(Setup),
     /// Remove all processes, containers, hosts and data.
     Down,
-    /// Start a process again that has ended, or start a command under a name.
+    /// Start a command as a process with this name or, without a command, restart that process if it has ended.
     Start {
         name: String,
         /// The command to start, which runs in the caller's network, directory and environment.

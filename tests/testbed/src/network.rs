@@ -40,8 +40,8 @@ impl Network {
         Self::create(&format!("xt{number}n"), [172, 31, number])
     }
 
-    /// A network that needs no sandbox, because no other process has its name or its addresses.
-    /// It first removes the networks that killed processes have left.
+    /// Creates a test network that needs no sandbox, because its bridge name and its addresses are unique to this process. It first removes
+    /// the networks that killed processes have left behind.
     pub fn of_this_process() -> Result<Self> {
         remove_abandoned()?;
         let third = free(&addresses_in_use()?, process_byte());

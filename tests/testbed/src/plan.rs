@@ -75,7 +75,7 @@ impl Plan {
         self.machines().iter().filter(|one| one.has_node).count()
     }
 
-    /// The arguments of a machine, without those that it needs only to join.
+    /// Returns the command-line arguments of a machine's `xebec` process, except for those that it needs only to join the cluster.
     pub(crate) fn arguments(
         &self,
         machine: &Planned,
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_machine_gets_the_flags_of_its_role() {
+    fn testbed_passes_server_flags_only_to_masters_and_agent_flags_only_to_agents() {
         let plan = Plan {
             server_flags: vec!["--for-masters".into()],
             agent_flags: vec!["--for-agents".into()],

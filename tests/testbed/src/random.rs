@@ -61,7 +61,7 @@ mod tests {
     use super::Random;
 
     #[test]
-    fn seed_always_gives_the_same_numbers() {
+    fn seeded_random_generator_always_gives_the_same_numbers() {
         let mut random = Random::new(1);
         assert_eq!(random.next_u64(), 0x910a_2dec_8902_5cc1);
         assert_ne!(

@@ -26,7 +26,8 @@ pub fn ensure_root_in_sandbox() -> Result<()> {
     ensure_host_is_safe()
 }
 
-/// Replaces this process with the same command in `scripts/sandbox.sh`, unless it is there already or lacks root.
+/// Re-executes this process under `scripts/sandbox.sh`. It does nothing if the process already runs in the sandbox, or does not run as
+/// root.
 pub fn enter() -> Result<()> {
     if std::env::var_os("XEBEC_SANDBOX").is_some() || !is_root() {
         return Ok(());

@@ -185,7 +185,8 @@ fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> 
     )
 }
 
-/// Add-ons are reapplied periodically to repair them. A default inside an atomic struct, here `fieldRef`, must not count as a change.
+/// Checks that applying an add-on's manifest a second time changes nothing, because add-ons are reapplied periodically to repair them. A
+/// field that the server has defaulted inside an atomic struct, here `fieldRef`, must not count as a change.
 #[test]
 fn reapplying_an_addon_changes_nothing() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--controllers=serviceaccount-controller"])?;

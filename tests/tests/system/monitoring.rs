@@ -130,7 +130,7 @@ fn promtool_accepts_every_page(cluster: &Monitored) -> Result<()> {
 }
 
 #[test]
-fn each_alert_fires_only_when_it_should_and_is_documented() -> Result<()> {
+fn each_shipped_prometheus_alert_fires_only_when_it_should_and_is_documented() -> Result<()> {
     let read = documents(&[shipped("rules.yaml"), data("alerts.yaml")])?;
     let manual = std::fs::read_to_string(repository().join("docs/monitoring.md"))?;
     let (rules, mut tests) = (&read[0]["spec"], Vec::new());

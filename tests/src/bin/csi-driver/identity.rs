@@ -1,4 +1,4 @@
-//! The driver's identity service for its callers, and its registration with the node agent.
+//! The test CSI driver's Identity service, and the service through which it registers with the node agent.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! CSI's node service: image files become devices, file systems and mounts. It refuses calls in an order that CSI forbids.
+//! The test CSI driver's Node service. It attaches image files as loop devices, creates file systems on them, and mounts them. It rejects
+//! calls that arrive in an order that CSI forbids.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -25,7 +25,7 @@ pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> 
     }
 }
 
-/// The mutating webhook, which gives a fleet without a flagship a default one.
+/// The test operator's mutating webhook. It sets a default for `spec.flagship` if a Fleet has none.
 fn complete(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     let response = AdmissionResponse::from(&request);
     let nameless = |fleet: &&Fleet| fleet.spec.flagship.is_none();

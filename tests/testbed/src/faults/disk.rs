@@ -86,7 +86,7 @@ impl Disk {
         self.mount_image()
     }
 
-    /// Uses up all free bytes or inodes of the member's disk. A disk that another fault has filled is left unchanged.
+    /// Uses up all free bytes or all free inodes of this disk. A disk that another fault has filled is left unchanged.
     pub fn fill(&self, resource: Resource) {
         let _ = match resource {
             Resource::Bytes => fill_disk::bytes(&self.mount_point),

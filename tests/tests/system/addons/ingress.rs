@@ -45,7 +45,7 @@ const GATEWAY_KINDS: [(&str, &str); 7] = [
 ];
 
 #[test]
-fn ingress_and_http_route_each_serve_a_page() -> Result<()> {
+fn traefik_serves_a_page_through_an_ingress_and_through_a_gateway_api_http_route() -> Result<()> {
     let image = cache().context("no cache")?.join("traefik/image.tar");
     if !image.exists() {
         tests::skip::because("Traefik is not installed");

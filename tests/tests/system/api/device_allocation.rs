@@ -61,7 +61,7 @@ fn shows(kubectl: &Kubectl, object: &str, path: &str, expected: &str) -> Result<
 }
 
 #[test]
-fn each_device_is_allocated_to_one_pod_even_after_a_crash() -> Result<()> {
+fn each_dra_device_is_allocated_to_only_one_pod_even_after_a_control_plane_crash() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;
@@ -106,7 +106,7 @@ fn each_device_is_allocated_to_one_pod_even_after_a_crash() -> Result<()> {
 }
 
 #[test]
-fn device_taint_rule_only_counts_devices_with_effect_none_and_evicts_with_no_execute() -> Result<()>
+fn device_taint_rule_only_reports_devices_with_effect_none_and_evicts_pods_with_no_execute() -> Result<()>
 {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;

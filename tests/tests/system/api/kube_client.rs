@@ -245,7 +245,7 @@ fn resident_mib(pid: u32) -> Result<u64> {
     Ok(kib >> 10)
 }
 
-/// Sends a body in a media type that the API does not support, and requests a response in one.
+/// Checks the errors for a request whose body has an unsupported media type, and for a request that accepts only an unsupported media type.
 #[tokio::test]
 async fn unsupported_media_types_are_rejected_with_a_clear_error() -> Result<()> {
     let cluster = Cluster::control_plane()?;

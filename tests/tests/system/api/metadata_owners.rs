@@ -13,7 +13,8 @@ use tests::repository;
 enum End {
     /// The owner is the code in the named source file. The path is relative to the repository's root.
     By(&'static str),
-    /// The owner is the code in this file, which does not spell the name but takes it from this constant.
+    /// The code that removes or updates the metadata entry is in the source file that the first field names. That file refers to the
+    /// entry's name only through the constant that the second field names.
     ByConstant(&'static str, &'static str),
     /// No code needs to update or remove the metadata entry: it stays correct as long as its object exists, and is deleted with the object.
     WithObject,

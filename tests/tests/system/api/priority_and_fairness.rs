@@ -14,7 +14,7 @@ use crate::raw_client::{Client, NOBODY};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_flow_schema_takes_effect_and_its_dangling_condition_follows_its_priority_level()
+async fn new_flow_schema_takes_effect_and_is_dangling_only_while_its_priority_level_is_missing()
 -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--max-requests-inflight=50"])?;
     let (kubectl, client) = (cluster.kubectl()?, Client::of(&cluster).await?);

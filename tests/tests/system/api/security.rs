@@ -185,7 +185,7 @@ async fn ask(
 ///
 /// # Errors
 ///
-/// The request is not rejected with exactly this code and message.
+/// Fails unless the request is rejected with exactly the status `code` and the message `expect`.
 async fn refused(
     client: &Client,
     method: &str,

@@ -26,7 +26,7 @@ fn write_large(
 }
 
 #[test]
-fn routine_writes_are_not_recorded_in_the_journal() -> Result<()> {
+fn routine_writes_such_as_leases_and_status_updates_are_left_out_of_the_change_history() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let operator = "--as=system:serviceaccount:default:operator --as-group=system:masters";
@@ -83,7 +83,7 @@ fn routine_writes_are_not_recorded_in_the_journal() -> Result<()> {
 }
 
 #[test]
-fn secrets_in_the_journal_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
+fn secrets_in_the_change_history_are_encrypted_never_displayed_and_can_be_purged() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     // It repeats nothing, so the datastore's compression would leave it whole.
@@ -145,7 +145,7 @@ fn secrets_in_the_journal_are_encrypted_hidden_and_can_be_purged() -> Result<()>
 }
 
 #[test]
-fn journal_is_trimmed_to_its_maximum_size_and_age_and_can_be_turned_off() -> Result<()> {
+fn change_history_is_trimmed_to_its_maximum_size_and_age_and_can_be_turned_off() -> Result<()> {
     let network = Network::new()?;
     let flags = ["--disable-agent", "--history-max-size=1Mi"].map(str::to_owned);
     let mut master = Machine::start(network.host(11)?, "server", "m", &flags)?;
@@ -181,7 +181,7 @@ fn journal_is_trimmed_to_its_maximum_size_and_age_and_can_be_turned_off() -> Res
 }
 
 #[test]
-fn journal_of_a_large_deletion_does_not_fill_the_store_quota() -> Result<()> {
+fn change_history_of_a_large_deletion_does_not_use_up_the_store_quota() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--quota-backend-bytes=20000000"])?;
     let kubectl = &cluster.kubectl()?;
     let secret =

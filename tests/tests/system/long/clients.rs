@@ -41,13 +41,13 @@ fn passes(program: impl AsRef<OsStr>, libraries: &str, arguments: &str) -> Resul
 }
 
 #[test]
-fn the_python_client_works() -> Result<()> {
+fn kubernetes_python_client_works_against_the_cluster() -> Result<()> {
     passes("python3", "python", "python_client.py")?;
     passes("python3", "new-python", "python_client.py")
 }
 
 #[test]
-fn the_javascript_client_works() -> Result<()> {
+fn kubernetes_javascript_client_works_against_the_cluster() -> Result<()> {
     // The client needs a newer Node.js than Debian has, and Playwright brings one.
     let node = python_clients("playwright")?.join("playwright/driver/node");
     passes(node, "node_modules", "javascript_client.mjs")

@@ -101,7 +101,7 @@ fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_st
 }
 
 #[test]
-fn master_of_three_with_a_missing_or_damaged_file_either_serves_or_refuses_to_start() -> Result<()>
+fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuses_to_start() -> Result<()>
 {
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());

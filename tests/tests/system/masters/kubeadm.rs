@@ -1,5 +1,5 @@
-//! Performs the requests and verifications of `kubeadm join` by hand with curl and openssl, from a token and the hash of a public key to a
-//! node's certificate. kubeadm itself is not needed.
+//! Performs the requests and verifications of `kubeadm join` with curl and openssl, so kubeadm itself is not needed. It starts with a
+//! bootstrap token and the hash of the CA's public key, and ends with a node's client certificate.
 
 use std::path::Path;
 use std::process::Command;

@@ -110,7 +110,7 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
 }
 
 #[test]
-fn version_0_4_neither_joins_nor_serves_a_cluster_of_a_later_kubernetes() -> Result<()> {
+fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(V0_4, &directory)? else {
         return Ok(());

@@ -220,7 +220,7 @@ fn the_command_explains(kubectl: &Kubectl, db: &str) -> Result<()> {
 }
 
 #[test]
-fn network_policy_stream_is_only_for_nodes_omits_pod_specs_and_is_empty_without_policies()
+fn network_policy_feed_is_readable_only_by_nodes_omits_pod_specs_and_is_empty_if_unused()
 -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;

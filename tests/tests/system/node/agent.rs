@@ -301,9 +301,10 @@ spec:
   volumes: [{name: files, image: {reference: 'xebec-example:2', pullPolicy: Never}}]
 "#;
 
-/// An image volume is read-only and not executable. It survives the removal of its image and a killed agent, and is removed with its pod.
+/// Checks that an image volume is read-only, and that programs in it can be executed. The volume survives the removal of its image and a
+/// killed agent, and is removed with its pod.
 #[test]
-fn an_image_can_be_a_volume() -> Result<()> {
+fn container_image_can_be_mounted_as_a_read_only_pod_volume() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let socket = cluster.data_dir().join("agent/containerd/containerd.sock");

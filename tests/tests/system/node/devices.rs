@@ -64,7 +64,7 @@ impl Node {
         self.driver.take().context("a driver")?.kill()
     }
 
-    /// Kills the agent, and restarts it with the file `checkpoint` made unreadable.
+    /// Kills the agent, overwrites its file `checkpoint` with corrupt content, and starts the agent again.
     fn restart_without(&mut self, checkpoint: &str) -> Result<()> {
         self.cluster.kill()?;
         let path = self.cluster.data_dir().join("agent").join(checkpoint);

@@ -23,7 +23,8 @@ fn ctr(cluster: &Cluster, arguments: &str) -> Result<String> {
     run(command.args(arguments.split(' ')), "")?.ok()
 }
 
-/// Imports an image of 1 MiB. One that `is_pulled` also gets the digest name that a pull gives.
+/// Imports an image of 1 MiB. If `is_pulled` is set, the image also gets a name with its digest, as it would if it had been pulled from a
+/// registry.
 fn import(cluster: &Cluster, name: &str, is_pulled: bool) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (directory, image) = (scratch.path(), format!("{REPOSITORY}/{name}"));

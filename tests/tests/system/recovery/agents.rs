@@ -142,7 +142,7 @@ fn only_one_of_two_machines_with_the_same_node_name_joins() -> Result<()> {
 }
 
 #[test]
-fn an_agent_waits_for_its_master() -> Result<()> {
+fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node() -> Result<()> {
     let mut cluster = Cluster::start()?;
     cluster.master.kill()?;
     let mut agent = cluster.agent(11)?;

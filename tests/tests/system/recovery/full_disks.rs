@@ -14,7 +14,8 @@ use tests::{
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const OUT_OF_SPACE: &str = "the store is out of space";
 
-/// A pod that takes every byte that becomes free, for as long as it runs. As a critical pod it is not evicted.
+/// The manifest of a Deployment whose pod keeps filling all free disk space for as long as it runs. The pod has a critical priority, so it
+/// is not evicted.
 const HOG: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -189,12 +190,12 @@ fn master_with_a_full_disk_leaves_the_api_endpoints_and_later_rejoins_them() -> 
 }
 
 #[test]
-fn alarm_that_version_0_2_raised_on_a_full_disk_is_cleared() -> Result<()> {
+fn nospace_alarm_that_xebec_0_2_raised_on_a_full_disk_is_cleared_after_an_upgrade() -> Result<()> {
     upgrade_on_a_full_disk(RELEASES[1])
 }
 
 #[test]
-fn the_previous_release_can_be_upgraded_and_rolled_back_while_the_disk_is_full() -> Result<()> {
+fn previous_release_can_be_upgraded_while_the_disk_is_full_and_rolled_back_afterwards() -> Result<()> {
     upgrade_on_a_full_disk(RELEASES[RELEASES.len() - 1])
 }
 

@@ -134,7 +134,7 @@ fn first_master_that_lost_its_store_reports_an_error_instead_of_creating_a_new_c
 }
 
 #[test]
-fn first_master_with_a_virtual_ip_waits_for_the_link_carrier() -> Result<()> {
+fn first_master_with_a_virtual_ip_waits_until_its_network_interface_has_a_carrier() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     ip(&host, "link add late type veth peer name switch")?;
@@ -237,7 +237,7 @@ fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_dir
 }
 
 #[test]
-fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()> {
+fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variables() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     // Nothing listens there.
     let proxy = format!("http://127.0.0.1:{}", tests::free_port()?);

@@ -189,7 +189,7 @@ impl Drop for Clients {
 }
 
 #[test]
-fn client_errors_are_attributed_to_the_servers_used_and_data_loss_to_no_interruption() {
+fn client_failure_is_attributed_to_the_machines_that_served_it_but_data_loss_is_never_excused() {
     let mut record = Record::new("client", &[Part::Network]);
     let on = |name: &str| Ok(Response::ServedOn(name.to_owned()));
     let (failed, lost) = (anyhow::anyhow!("reset"), Response::Lost("a row".to_owned()));

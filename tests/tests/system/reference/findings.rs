@@ -69,7 +69,7 @@ pub fn errors<'a>(log: &'a str, version: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn incident_is_excused_only_if_the_test_step_interrupts_a_part_that_it_depends_on() {
+fn observed_disruption_is_excused_only_if_the_test_interrupted_something_it_depends_on() {
     let incident = |subject: &str, what: &str, depends_on: &[Part]| Incident {
         subject: subject.to_owned(),
         what: what.to_owned(),
@@ -93,7 +93,7 @@ fn incident_is_excused_only_if_the_test_step_interrupts_a_part_that_it_depends_o
 }
 
 #[test]
-fn log_scan_finds_only_the_error_lines_and_panics_of_the_given_version() {
+fn log_scan_finds_only_the_errors_and_panics_that_the_given_xebec_version_logged() {
     let log = "\
 15:04:01Z  INFO xebec: starting xebec version=0.4.0
 15:04:02Z ERROR node: an old fault

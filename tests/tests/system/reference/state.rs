@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn container_restarts_and_brief_unreadiness_count_as_incidents_of_the_pods_machine()
+    fn container_restart_or_brief_unreadiness_counts_as_a_disruption_on_the_pods_machine()
     -> Result<()> {
         let names = ["same", "gone", "restarted", "unready"];
         let before = State::of(

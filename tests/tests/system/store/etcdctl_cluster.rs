@@ -94,7 +94,7 @@ fn backup_is_restored_as_a_cluster_of_three_members() -> Result<()> {
     })
 }
 
-/// Stops all members, and passes the cluster with their URLs and flags to `then`.
+/// Kills all members, and then calls `then` with the cluster, which still holds the members' URLs and flags.
 fn drop_processes(
     mut cluster: StoreCluster,
     then: impl FnOnce(StoreCluster) -> Result<()>,
@@ -139,7 +139,7 @@ fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
 /// Checks that requests fail without a quorum. The watches of clients that require a leader end, even on the former leader that was left
 /// alone.
 #[test]
-fn requests_fail_without_a_quorum() -> Result<()> {
+fn store_rejects_writes_and_watches_but_serves_serializable_reads_without_a_quorum() -> Result<()> {
     let mut cluster = StoreCluster::bootstrap(&[])?;
     let leader = cluster.leader(&ALL)?;
     for at in ALL.into_iter().filter(|at| *at != leader) {

@@ -57,7 +57,7 @@ fn learner_serves_only_what_an_etcd_learner_serves_until_it_is_promoted() -> Res
 }
 
 #[test]
-fn no_member_is_added_while_one_of_three_is_down() -> Result<()> {
+fn store_rejects_adding_a_member_while_one_of_its_three_members_is_down() -> Result<()> {
     let mut cluster = StoreCluster::bootstrap(&[])?;
     let at = cluster.add("m3", Vec::new())?;
     let add = format!("member add m3 --peer-urls={}", cluster.members[at].peer);

@@ -398,7 +398,7 @@ const WRONG: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn invalid_value_is_rejected_with_the_name_of_its_flag() -> Result<()> {
+fn store_rejects_an_invalid_flag_value_with_an_error_that_names_the_flag() -> Result<()> {
     for (argument, expect) in WRONG {
         refuses(&[argument], &[], &[expect])?;
     }

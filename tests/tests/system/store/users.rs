@@ -112,7 +112,7 @@ fn restores(ctl: &Etcdctl, folder: &Path) -> Result<()> {
 }
 
 #[test]
-fn users_are_replicated_and_outlast_restarts_and_snapshots() -> Result<()> {
+fn etcd_users_are_replicated_and_survive_restarts_and_a_snapshot_restore() -> Result<()> {
     let mut cluster = StoreCluster::bootstrap(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
     cluster.kill(2)?;

@@ -82,7 +82,7 @@ fn xebec_run_exits_with_the_commands_status_and_leaves_nothing_behind() -> Resul
 }
 
 #[test]
-fn workloads_run_and_end_on_simulated_nodes() -> Result<()> {
+fn pods_and_jobs_run_and_finish_on_the_simulated_nodes_of_a_test_cluster() -> Result<()> {
     let home = Home::new()?;
     let cluster = home.start("--simulated-nodes 2")?;
     let kubectl = &cluster.kubectl;
@@ -138,7 +138,7 @@ fn workloads_run_and_end_on_simulated_nodes() -> Result<()> {
 }
 
 #[test]
-fn the_cluster_has_the_version_of_kubernetes_that_the_flag_names() -> Result<()> {
+fn kubernetes_version_flag_sets_the_version_that_a_test_cluster_reports() -> Result<()> {
     let home = Home::new()?;
     let cluster = home.start("--kubernetes-version 1.36 --simulated-nodes 1")?;
     let reported = "get nodes -o jsonpath={..kubeletVersion}";

@@ -12,7 +12,7 @@ use super::Workstation;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
-fn an_agent_and_a_master_join_through_a_name_whose_first_address_drops_packets() -> Result<()> {
+fn agent_and_master_join_through_a_dns_name_whose_first_address_drops_packets() -> Result<()> {
     let network = Network::new()?;
     let pre_shared = "--token=a-long-pre-shared-token";
     let mut flags = vec!["--disable-agent".to_owned(), pre_shared.to_owned()];
@@ -61,7 +61,7 @@ fn an_agent_and_a_master_join_through_a_name_whose_first_address_drops_packets()
 }
 
 #[test]
-fn tokens_are_verified_through_a_name_whose_first_address_is_frozen() -> Result<()> {
+fn join_token_check_succeeds_through_a_dns_name_whose_first_address_never_responds() -> Result<()> {
     let (network, station) = (Network::new()?, Workstation::new()?);
     // Like a frozen master, the listener accepts connections and never responds.
     let frozen = TcpListener::bind("127.0.0.1:0")?;

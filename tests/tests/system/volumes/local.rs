@@ -81,7 +81,8 @@ fn written(kubectl: &Kubectl, pod: &str) -> Result<u64> {
     Ok(size.trim().parse()?)
 }
 
-/// A command that appends as many MiB as the number that follows it, as far as there is free space.
+/// The start of a shell command that appends zeros to `/data/file`, as far as there is free space. The caller completes it with the number
+/// of MiB.
 const APPEND: &str = "dd if=/dev/zero bs=1M oflag=append conv=notrunc,fsync of=/data/file count=";
 
 fn full(kubectl: &Kubectl) -> Result<()> {
@@ -126,7 +127,7 @@ fn raw(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Databases keep what they have acknowledged while agents, whole nodes and leading masters are killed under them.
+/// Checks that databases in pods keep every write that they have acknowledged while agents, whole nodes and leading masters are killed.
 #[test]
 fn databases_outlive_faults() -> Result<()> {
     let program = binary()?.with_file_name("chaos");

@@ -144,7 +144,7 @@ fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
-fn undo_plan_says_which_volume_data_is_restored() -> Result<()> {
+fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Result<()> {
     const EXEC: &str = "-n shop exec deployment/user --";
     const SIZE: &str =
         "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";

@@ -110,7 +110,7 @@ impl Resource {
         }
     }
 
-    /// The smallest valid object of the kind; `namespace` may be empty.
+    /// Returns the smallest valid object of this resource's kind. `namespace` may be empty.
     pub fn example(&self, namespace: &str) -> Value {
         let examples: BTreeMap<String, Value> =
             serde_json::from_str(include_str!("examples.json")).expect("examples.json");

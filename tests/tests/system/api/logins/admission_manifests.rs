@@ -25,7 +25,7 @@ fn forbidding(name: &str) -> String {
 }
 
 #[test]
-fn policy_from_a_static_manifest_also_covers_policy_bindings_and_survives_an_invalid_edit()
+fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_file_edit()
 -> Result<()> {
     let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
     let manifest = directory.path().join("names.yaml");

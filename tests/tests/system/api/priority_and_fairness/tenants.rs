@@ -181,7 +181,7 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the metrics of the tenants' flows have these values.
+    /// Waits until the API Priority and Fairness gauges of the tenants' flow schema have the values in `gauges`.
     async fn shows(&self, gauges: &[(&str, usize)]) -> Result<()> {
         eventually_async("flow control shows it", WAIT_TIMEOUT, || async {
             let metrics = self.get("/metrics").await?;

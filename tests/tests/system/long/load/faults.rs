@@ -52,7 +52,7 @@ fn shows(testbed: &mut Testbed, fault: Fault) -> Result<bool> {
 }
 
 #[test]
-fn each_fault_takes_effect_and_is_healed() -> Result<()> {
+fn each_fault_that_the_testbed_injects_takes_effect_and_ends_when_it_is_removed() -> Result<()> {
     let mut testbed = Testbed::start(&Plan::new(2, 1))?;
     for fault in [
         Fault::Partition,

@@ -1,4 +1,4 @@
-//! Tests fifty clients that create objects concurrently on all three masters, under a quota of ten.
+//! Tests that a ResourceQuota of ten objects holds while fifty clients create objects concurrently on all three masters.
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;

@@ -42,7 +42,7 @@ fn compare(committed: &mut BTreeSet<u64>, rows: BTreeSet<u64>) -> Response {
 }
 
 #[test]
-fn an_unacknowledged_row_may_appear_but_no_row_may_vanish() {
+fn database_checker_accepts_an_unacknowledged_row_but_reports_a_row_that_vanishes() {
     let mut committed = BTreeSet::from([1, 3]);
     let mut is_lost = |rows: &[u64]| {
         let response = compare(&mut committed, rows.iter().copied().collect());

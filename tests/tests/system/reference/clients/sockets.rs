@@ -69,7 +69,7 @@ pub fn flow(address: Ipv4Addr) -> Result<Request> {
     }))
 }
 
-/// Returns a request that makes the pod at `address` look up the Service `kubernetes` in DNS.
+/// Returns a test client's request function, which makes the pod at `address` look up the Service `kubernetes` in DNS.
 pub fn lookups(address: Ipv4Addr) -> Request {
     Box::new(move || {
         let mut output = String::new();

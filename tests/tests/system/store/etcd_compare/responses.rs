@@ -76,7 +76,7 @@ impl ExpectedResponses {
 }
 
 #[test]
-fn response_that_differs_from_the_expected_file_is_detected() -> Result<()> {
+fn etcd_comparison_detects_a_store_response_that_differs_from_the_recorded_one() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text);
     write("a.case.txt", "put: one\n")?;

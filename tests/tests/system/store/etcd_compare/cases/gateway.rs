@@ -227,7 +227,8 @@ async fn txn(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// Makes Patroni's calls: a leader key with a lease, which is taken over by a compare.
+/// Makes the calls with which Patroni elects a leader through the JSON gateway: it grants a lease, and acquires a leader key with that
+/// lease in conditional transactions.
 async fn patroni(s: &mut Session) -> Result<()> {
     post(s, "/v3/lease/grant", json!({"TTL": 30, "ID": "77001"})).await?;
     let leader = "L3NlcnZpY2UvbGVhZGVy";

@@ -13,7 +13,8 @@ crate::cases!("range":
     keys_of_any_bytes, keys_only_of_leased,
 );
 
-/// Writes the test keys: r/a and r/c once, r/b twice, and r/d deleted and put again. The values sort in the opposite order.
+/// Writes the test keys: `r/a` and `r/c` once, and `r/b` twice. `r/d` is written, deleted and written again. The values sort in the
+/// opposite order to the keys.
 async fn fill(s: &mut Session) -> Result<()> {
     for (key, value) in [
         ("r/a", "4"),

@@ -431,7 +431,8 @@ async fn lease_end(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// More data than all buffers on the way can hold is written before the client reads. The client must receive all of it, in order.
+/// Checks that a watch client that reads late receives all events, in order. Before the client reads, the test writes more data than the
+/// buffers between the store and the client can hold.
 async fn a_client_that_reads_late(s: &mut Session) -> Result<()> {
     const WRITES: i64 = 400;
     let mut watch = WatchStream::open(s, watch_of("rl", "")).await?;
