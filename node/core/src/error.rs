@@ -56,7 +56,7 @@ pub enum AgentError {
     },
 }
 
-/// The error that the Node with this name belongs to another machine.
+/// The error for a node name whose Node object already belongs to another machine.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the Node {0:?} belongs to another machine: give this one a name of its own with --node-name, or, if that machine is \

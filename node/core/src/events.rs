@@ -137,7 +137,8 @@ impl Recorder {
         self.push(occurrence(object, warning, reason.into(), message));
     }
 
-    /// Records an Event about the node. Before Kubernetes 1.37, and until the Node is known, its name stands in for its uid.
+    /// Records an Event about the node. The Event's object reference has the node's name in place of its uid if the Kubernetes version is
+    /// older than 1.37, or if the Node object is not known yet.
     pub fn node(
         &self,
         name: &str,

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metric_names_match_those_that_dashboards_expect() {
+    fn kubelet_metrics_have_the_upstream_names_that_dashboards_expect() {
         runtime_called("pull_image", true, Duration::from_millis(3));
         volume_set_up("configmap", true, Duration::ZERO);
         api_called(&http::Method::GET, "h", None, Duration::ZERO);

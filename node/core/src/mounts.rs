@@ -107,7 +107,7 @@ fn unescape(text: &str) -> String {
         .replace("\\134", "\\")
 }
 
-/// Creates a directory or an empty file to mount on. One that exists is not opened, since something may be mounted on it.
+/// Creates a directory or an empty file to mount on. If the path already exists, it is not opened, since something may be mounted on it.
 pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let created = if is_directory {
@@ -160,7 +160,8 @@ fn restrictions(path: &Path) -> MsFlags {
     kept.fold(MsFlags::empty(), |kept, (_, flag)| kept | flag)
 }
 
-/// Unmounts what is mounted at the path, with all mounts inside it. Open files stay usable. The mount point may be removed.
+/// Unmounts what is mounted at `path`, with all mounts inside it. Open files stay usable. As a side effect, this function may also delete
+/// the mount point.
 pub fn unmount(path: &Path) -> Result<(), MountError> {
     let tree = below(path)?;
     if tree.iter().any(|mount| mount.point == path) {
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_and_unmount_are_idempotent() {
+    fn bind_mounting_and_unmounting_are_idempotent() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

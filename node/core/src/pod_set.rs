@@ -13,7 +13,7 @@ pub trait PodSet: Send + Sync {
     fn list(&self) -> Vec<Arc<Pod>>;
     /// The pods that were admitted and have not stopped, with the resources allocated to them.
     fn active(&self) -> Vec<Arc<Pod>>;
-    /// The pod of that name, the newest if there are several.
+    /// Returns the pod with this namespace and name. If there are several, it returns the newest.
     fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>>;
     /// Whether the API's pods have been listed once. Before that, a pod that [`Self::list`] lacks may still exist.
     fn is_synced(&self) -> bool;

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tree_is_removed_without_following_symlinks() {
+    fn directory_tree_is_removed_without_following_symlinks() {
         let directory = tempfile::tempdir().expect("a directory");
         let [tree, other] = ["tree", "other"].map(|name| directory.path().join(name));
         std::fs::create_dir_all(tree.join("a/b/c")).expect("made");
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn deeply_nested_tree_is_removed() {
+    fn deeply_nested_directory_tree_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let tree = directory.path().join("tree");
         std::fs::create_dir_all(tree.join("d/".repeat(5 * MAX_DEPTH / 2))).expect("made");
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_keeps_the_data_of_mounted_volumes() {
+    fn recursive_directory_removal_keeps_the_data_of_mounted_volumes() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

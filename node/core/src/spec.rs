@@ -11,7 +11,8 @@ use sha2::{Digest, Sha256};
 
 /// The lowest priority of system-critical pods.
 pub const SYSTEM_PRIORITY: i32 = 2_000_000_000;
-/// The prefix of the AppArmor annotation that predates the field. The container's name completes the key.
+/// The key prefix of the AppArmor annotation, which predates the field `securityContext.appArmorProfile`. The container's name completes
+/// the key.
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// The annotation that says where a pod comes from: `file` for a static pod.
@@ -121,7 +122,8 @@ pub fn security_context(pod: &Pod) -> Option<&core::PodSecurityContext> {
     pod.spec.as_ref().and_then(|s| s.security_context.as_ref())
 }
 
-/// The AppArmor profile of a container: its own, that of the older annotation, or the pod's.
+/// Returns a container's AppArmor profile. It is taken from the container's security context, or else from the pod's legacy AppArmor
+/// annotation for that container, or else from the pod's security context.
 pub fn app_armor_profile(pod: &Pod, container: &core::Container) -> Option<core::AppArmorProfile> {
     let own = container.security_context.as_ref();
     let own = own.and_then(|c| c.app_armor_profile.clone());

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn later_termination_can_only_shorten_the_grace_period() {
+    fn second_request_to_terminate_a_pod_can_only_shorten_its_grace_period() {
         let first = Termination::new("first", "why");
         let both = first.followed_by(&within(10, "second"));
         assert_eq!(both, within(10, "first"));

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn strictest_of_several_thresholds_for_a_resource_applies() {
+    fn strictest_of_several_eviction_thresholds_for_a_resource_applies() {
         let hard: Thresholds = "nodefs.available<10%, imagefs.available<1Gi"
             .parse()
             .expect("valid");
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_can_be_turned_off() {
+    fn eviction_thresholds_are_disabled_by_an_empty_list_or_by_0_or_100_percent() {
         for text in ["", "nodefs.available<0%", "nodefs.available<100%"] {
             let hard: Thresholds = text.parse().expect("valid");
             assert_eq!(hard.least(Resource::Disk, 1 << 40), 0, "{text}");
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_threshold_error_names_the_problem() {
+    fn error_for_an_invalid_eviction_threshold_names_the_problem() {
         assert!(refused("nodefs.available").contains("expected SIGNAL<QUANTITY"));
         assert!(
             refused("nodefs.free<5%").starts_with("unsupported eviction signal \"nodefs.free\"")
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn parsed_thresholds_print_as_the_same_text() {
+    fn parsed_eviction_thresholds_print_as_the_same_text() {
         assert_eq!(
             Thresholds::default_hard().to_string(),
             Thresholds::DEFAULT_HARD

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn backoff_grows_to_a_few_seconds_and_resets_after_a_quiet_period() {
+    async fn watch_backoff_grows_to_a_few_seconds_and_resets_after_a_quiet_period() {
         let mut backoff = WatchBackoff::default();
         let twentieth = backoff.nth(19).unwrap();
         assert!((LONGEST / 2..=LONGEST).contains(&twentieth));

@@ -91,7 +91,7 @@ pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToke
     accept(listener, stop, speak).await;
 }
 
-/// Hands each connection to a task of its own until `stop`, which ends them all.
+/// Accepts connections and runs `serve` for each in a task of its own. Cancelling `stop` ends the loop and all these tasks.
 pub async fn accept<F>(
     listener: TcpListener,
     stop: CancellationToken,
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_peer_cannot_take_all_connections() {
+    fn http_listener_limits_the_connections_from_one_ip_address() {
         let peers = Peers::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
         let all: Vec<_> = (0..MAX_CONNECTIONS_FROM_ONE)

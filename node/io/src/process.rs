@@ -1,4 +1,5 @@
-//! Processes that need not be children of the agent: containerd, its shims and the cluster DNS outlive it. Their exit is seen on a pidfd.
+//! Signals and waits for processes that need not be children of the agent, such as containerd, its shims and the cluster DNS, which outlive
+//! the agent. A process's exit is detected through a pidfd.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -111,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     #[expect(clippy::zombie_processes, reason = "the test is that none stays")]
-    async fn a_child_that_nobody_waits_for_leaves_no_zombie() {
+    async fn waiting_for_a_child_process_through_its_pidfd_leaves_no_zombie() {
         let child = std::process::Command::new("true").spawn().unwrap();
         let process = Process::of(Pid::from_child(&child)).unwrap();
         process.ended().await;

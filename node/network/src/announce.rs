@@ -1,13 +1,15 @@
-//! Addresses that one living machine announces on its link, by ARP and NDP.
+//! Announces load balancer addresses and virtual IPs on the local link, by ARP and NDP. One running machine at a time holds each address.
 //!
 //! | Module | Does |
 //! |---|---|
-//! | `pool` | the addresses of LoadBalancer Services: the agent itself responds for them, and no interface has them |
-//! | `candidates` | which of them this node may hold, and how well it would serve each |
-//! | `election` | which node holds which of them |
-//! | `parked`, `standby` | how the kernel keeps them through a restart of the agent, and who leaves them to it after a crash |
-//! | `virtual_ip` | an address that a program listens on: on the interface, with a lifetime that is renewed |
-//! | `links`, `expiring`, `packets`, `socket` | where an address belongs, how it gets there, what is sent, and how |
+//! | `pool` | answers ARP and NDP for the addresses of LoadBalancer Services, without assigning them to an interface |
+//! | `candidates` | computes which load balancer addresses this node may hold, and how well it would serve each |
+//! | `election` | elects the node that holds each load balancer address |
+//! | `parked` | assigns the held addresses to their interfaces while the agent restarts, so that the kernel answers for them |
+//! | `standby` | runs a helper process that assigns the held addresses to their interfaces if the agent crashes |
+//! | `virtual_ip` | keeps an address that a program listens on assigned to an interface, by renewing its lifetime |
+//! | `links`, `expiring` | choose the interface for an address, and add the address to it with a lifetime |
+//! | `packets`, `socket` | build and parse the packets, and send and receive them |
 
 mod candidates;
 mod election;

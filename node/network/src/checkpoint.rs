@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn checkpoint_is_saved_on_stop_and_a_corrupt_file_is_ignored() {
+    async fn network_checkpoint_is_saved_on_stop_and_ignored_if_its_file_is_corrupt() {
         let dir = tempfile::tempdir().expect("a directory");
         let (file, stop) = (
             Checkpoint::new(dir.path(), "a.json"),

@@ -14,7 +14,8 @@ pub(crate) const BRIDGE: &str = "xebec0";
 /// The bit of the packet mark that asks for masquerading. kube-proxy uses the same bit.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
 
-/// The group of the DNS process, by which rules recognize its packets. systemd leaves this id unused.
+/// The group id under which the cluster DNS process runs. The nftables rules recognize that process's packets by this id. systemd leaves
+/// this id unused.
 pub(crate) const DNS_GROUP: u32 = 65_531;
 
 /// Returns the source address that a node's DNS server uses to send to the pods of other nodes, so that NetworkPolicies can distinguish DNS

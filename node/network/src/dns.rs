@@ -1,7 +1,8 @@
-//! The cluster DNS of a node: a small process that outlives the agent, and the agent's side of it (`docs/adr/0066-cluster-dns-process.md`).
+//! The cluster DNS of a node: a small server process that outlives the agent, and the agent's code that manages that process
+//! (`docs/adr/0066-cluster-dns-process.md`).
 //!
-//! Records follow the Kubernetes DNS specification, version 1.1.0. Queries about other names go to the resolvers
-//! of the host, unless `coredns-custom` says otherwise. It must not know pods' containers or the proxy's rules.
+//! Records follow the Kubernetes DNS specification, version 1.1.0. Queries for names outside the cluster go to the host's resolvers, unless
+//! the ConfigMap `coredns-custom` says otherwise. This module must not depend on pods' containers or on the service proxy's rules.
 
 mod cache;
 mod config_map;

@@ -1,21 +1,21 @@
-//! The network of a node: what a CNI provider, kube-proxy and CoreDNS do, as tasks of the node agent.
+//! The network of a node: the work of a CNI provider, kube-proxy and CoreDNS, done by tasks of the node agent.
 //!
 //! | Module | Does |
 //! |---|---|
-//! | `runtime` | starts each part as a supervised task with a health check; the one file where they meet |
-//! | `pod_network` | bridge, CNI configuration, masquerade, sysctls |
-//! | `routes` | routes to the pods of other nodes, direct or over VXLAN |
-//! | `proxy` | Services and host ports as nftables or iptables rules |
-//! | `announce` | addresses that one machine at a time announces by ARP and NDP |
-//! | `policy` | NetworkPolicies as nftables rules |
-//! | `dns` | the cluster DNS, in a process of its own |
-//! | `services`, `service_cidrs`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
+//! | `runtime` | starts each component as a supervised task with a health check, and is the only module that wires them together |
+//! | `pod_network` | sets up the bridge, the CNI configuration, masquerading and sysctls |
+//! | `routes` | maintains the routes to the pods of other nodes, direct or over VXLAN |
+//! | `proxy` | implements Services and host ports as nftables or iptables rules |
+//! | `announce` | announces addresses by ARP and NDP, each from one machine at a time |
+//! | `policy` | enforces NetworkPolicies with nftables rules |
+//! | `dns` | serves the cluster DNS, in a process of its own |
+//! | `services`, `service_cidrs`, `local_node`, `checkpoint` | cache the needed fields of API objects, and save them on disk |
 //! | `subprocess` | starts and finds the processes that outlive the agent |
-//! | `preflight` | tries the rules of all parts for `xebec check` |
-//! | `kernel` | netlink, conntrack, `iptables`, and `nft` with rulesets as data and their differences |
+//! | `preflight` | checks for `xebec check` that the machine accepts the rules of all components |
+//! | `kernel` | wraps netlink, conntrack, `iptables` and `nft`, and computes the differences between nftables rulesets |
 //!
-//! A part computes a plan by a pure function and applies it through `kernel`. A new part is a module and a line in [`start`]. The crate
-//! must not know containers or how pods are run: it reaches the agent only through [`NodeAgent`].
+//! Each component computes its desired state with a pure function, and applies it through `kernel`. To add a component, add a module and a
+//! line in [`start`]. This crate must not depend on containers or on how pods are run: it calls the agent only through [`NodeAgent`].
 
 mod agent;
 mod announce;

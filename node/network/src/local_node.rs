@@ -123,8 +123,8 @@ impl LocalNode {
         }
     }
 
-    /// Returns the state from a newer Node object. If that has no pod CIDRs, the current ones are kept, since pods have addresses from
-    /// them.
+    /// Returns the `LocalNode` for a newer Node object. If that object has no pod CIDRs, the current CIDRs are kept, since running pods
+    /// have addresses from them.
     pub fn updated(&self, node: &Node) -> LocalNode {
         let mut now = LocalNode::of(node);
         if now.pod_cidrs.is_empty() {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_cidr_zone_and_eligibility_are_read_from_the_node() {
+    fn pod_cidr_zone_and_load_balancer_eligibility_are_read_from_the_node_object() {
         let own = |node: serde_json::Value| {
             let node = serde_json::from_value(node).expect("a node");
             LocalNode::of(&node)

@@ -1,20 +1,20 @@
-//! NetworkPolicies as nftables rules, in two tables that exist only while the cluster has a policy.
+//! Enforces NetworkPolicies with nftables rules, in two tables that exist only while the cluster has a policy.
 //!
 //! | Module | Does |
 //! |---|---|
-//! | `watch` | the stream of policies, pods and namespaces from a master |
-//! | `cluster` | the node's copy of them |
-//! | `owners` | which pod has which address |
-//! | `sandboxes` | the addresses and bridge ports that the container runtime has recorded |
-//! | `rules` | the table `inet xebec-policy`: who may connect to whom |
-//! | `sets` | the addresses that its selectors and named ports stand for |
-//! | `binding` | the table `bridge xebec-policy`: a pod sends only as itself, and only through the routing layer |
-//! | `plan` | both tables, changed in place |
-//! | `closed` | Events for pods whose namespace exceeds the limits |
-//! | `gate` | what the agent sees: pods wait here for their rules |
-//! | `enforce` | the loop that keeps the kernel equal to all this |
+//! | `watch` | receives the stream of policies, pods and namespaces from a master |
+//! | `cluster` | holds the node's copy of those objects |
+//! | `owners` | maps IP addresses to pods |
+//! | `sandboxes` | reads the pods' addresses and bridge ports that the container runtime has recorded |
+//! | `rules` | builds the table `inet xebec-policy`, which allows or denies connections |
+//! | `sets` | computes the sets of addresses that the policies' selectors and named ports match |
+//! | `binding` | builds the table `bridge xebec-policy`, which keeps pods from spoofing addresses and from bypassing IP routing |
+//! | `plan` | computes the desired content of both tables, and updates it incrementally |
+//! | `closed` | records Events for pods that are cut off because their namespace's policies exceed the size limits |
+//! | `gate` | lets the agent wait until a pod's rules are in the kernel |
+//! | `enforce` | runs the loop that keeps the kernel's tables in sync with the desired content |
 //!
-//! It must not know Services: its rules see packets after their destination was translated.
+//! This module must not depend on Services, because its rules see packets after DNAT.
 
 mod binding;
 mod closed;

@@ -60,7 +60,7 @@ pub struct ProxyConfig {
     pub node_name: String,
     /// This node's InternalIP.
     pub node_ip: Option<IpAddr>,
-    /// The addresses of all pods: traffic from elsewhere to a cluster IP is masqueraded.
+    /// The CIDR that contains the addresses of all pods. Traffic to a cluster IP from outside this CIDR is masqueraded.
     pub cluster_cidr: IpNet,
     /// The CIDR ranges of cluster IPs. Traffic to an address in these ranges that no Service has is rejected.
     pub service_cidrs: Vec<IpNet>,

@@ -1,17 +1,17 @@
-//! Routes to the pods of other nodes: via the node's own address, through a VXLAN tunnel, or through WireGuard.
+//! Maintains the routes to the pods of other nodes: via the other node's own address, through a VXLAN tunnel, or through WireGuard.
 //!
 //! | Module | Does |
 //! |---|---|
 //! | `nodes` | reads what the network needs from Node objects |
-//! | `plan` | the paths that may lead to each node, and the routes for those chosen; pure |
-//! | `conflicts` | addresses that are used twice; pure |
-//! | `rules` | clamps the MSS, and keeps pods from sending into the tunnel; pure |
-//! | `survey` | which path works, and with which MTU; pure |
-//! | `probe` | the packets that tell |
-//! | `kernel`, `vxlan`, `wireguard`, `device` | read the kernel and change what differs |
-//! | `publish` | this node's annotations, and the condition that names a broken path |
+//! | `plan` | computes the candidate paths to each node, and the routes for the chosen paths; no I/O |
+//! | `conflicts` | detects addresses that are used twice; no I/O |
+//! | `rules` | builds the nftables rules that clamp the TCP MSS and keep pods from injecting packets into the tunnel; no I/O |
+//! | `survey` | decides from the results of probes which path to a node works, and with which MTU; no I/O |
+//! | `probe` | sends and answers the probe packets that test the paths |
+//! | `kernel`, `vxlan`, `wireguard`, `device` | read the kernel's routes and tunnel devices, and correct those that differ |
+//! | `publish` | writes this Node's annotations, and the Node condition that reports broken paths |
 //!
-//! It must not know pods or Services.
+//! This module must not depend on pods or Services.
 
 mod conflicts;
 mod device;

@@ -226,8 +226,8 @@ impl Shared {
         pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), warn).await;
     }
 
-    /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. While the runtime is down, the
-    /// check `runtime` reports that.
+    /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. Failures are retried and only
+    /// logged, because the health check `runtime` already reports a runtime that is down.
     async fn update_runtime(&self, pod_cidr: Option<&str>) -> TaskResult {
         while let Some(pod_cidr) = pod_cidr
             && let Err(error) = self.network.agent.update_pod_cidr(pod_cidr).await

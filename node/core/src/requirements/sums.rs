@@ -48,7 +48,7 @@ pub(super) fn requested_by_containers(pod: &Pod, name: &str) -> i64 {
     amount_in(&sum, name).unwrap_or(0)
 }
 
-/// The pod-level request, if there is one.
+/// Returns the pod-level request (`spec.resources.requests`) for the resource `name`, if there is one.
 pub(super) fn requested_as_a_whole(pod: &Pod, name: &str) -> Option<i64> {
     pod_level(pod, Field::Requests, name)
 }

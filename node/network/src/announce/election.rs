@@ -28,8 +28,8 @@ const MAX_DELAY: Duration = Duration::from_millis(300);
 /// How long to wait for a reply when probing whether another host uses an IP address, in the case that the node that held the address has
 /// stopped advertising it. A short wait is enough, because no other host can have used the address while that node held it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The number of probes for an address that no node has held recently. This and the next two constants follow `PROBE_NUM`, `PROBE_MIN` and
-/// `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host that uses the address responds late.
+/// The number of probes for an address that no node has held recently. This number, `PROBE_INTERVAL` and `ANNOUNCE_WAIT` follow
+/// `PROBE_NUM`, `PROBE_MIN` and `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host that uses the address responds late.
 const PROBE_NUM: u32 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);

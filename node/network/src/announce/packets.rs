@@ -238,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn advertisements_round_trip_with_padding_and_are_rejected_when_truncated(
+        fn load_balancer_election_packets_parse_with_padding_but_not_when_truncated(
             node: u64,
             claims in prop::collection::vec(any::<(IpAddr, u8)>(), 1..200),
         ) {

@@ -84,7 +84,7 @@ pub(crate) async fn unpark_all(checkpoint: &Checkpoint) {
     }
 }
 
-/// Takes one address off its interface, if it is there.
+/// Removes a load balancer address from the network interface with the given index, if it is assigned there.
 pub(super) async fn unpark(address: (u32, IpAddr)) {
     if let Ok(netlink) = connect() {
         let message = request(&netlink, address).message_mut().clone();

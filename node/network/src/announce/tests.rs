@@ -172,7 +172,7 @@ fn put_endpoints(services: &ServiceCache, node: &str) {
 }
 
 #[test]
-fn pool_address_moves_to_another_node_when_its_holder_is_disconnected_or_stops() {
+fn load_balancer_ip_moves_to_another_node_when_its_node_is_disconnected_or_stops() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -211,7 +211,7 @@ fn pool_address_moves_to_another_node_when_its_holder_is_disconnected_or_stops()
 }
 
 #[test]
-fn pool_address_follows_the_endpoint_with_external_traffic_policy_local() {
+fn load_balancer_ip_moves_to_the_node_of_the_endpoint_with_external_traffic_policy_local() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -296,7 +296,7 @@ fn conflicts_are_reported(node: usize) {
 }
 
 #[test]
-fn address_in_use_by_another_host_is_announced_only_after_that_host_releases_it() {
+fn load_balancer_ip_in_use_by_another_host_is_announced_only_after_that_host_releases_it() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -327,7 +327,7 @@ fn address_in_use_by_another_host_is_announced_only_after_that_host_releases_it(
 }
 
 #[test]
-fn address_stays_on_one_node_and_a_conflict_is_reported_if_election_packets_are_dropped() {
+fn load_balancer_ip_stays_on_one_node_and_a_conflict_is_reported_if_election_packets_are_lost() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -378,7 +378,7 @@ fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache
 }
 
 #[test]
-fn pool_address_stays_on_its_node_despite_lost_broadcasts_and_an_agent_restart() {
+fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_restart() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }

@@ -1,6 +1,6 @@
-//! A short-lived cache of upstream responses, because pods repeat their queries and resolvers limit the rate.
+//! A short-lived cache of upstream DNS responses. It is needed because pods repeat their queries, and upstream resolvers apply rate limits.
 //!
-//! It must not know which resolver is queried.
+//! This module must not depend on which resolver is queried.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -100,7 +100,8 @@ fn records(response: &mut Message) -> impl Iterator<Item = &mut Record> {
     sections.into_iter().flatten()
 }
 
-/// Returns how long a response may be cached, or `None` if it must not be. A negative response is cached for as long as its zone specifies.
+/// Returns how long a DNS response may be cached, or `None` if it must not be. A negative response is cached for as long as its SOA record
+/// specifies. The result is at most `MAX_TTL_SECONDS`.
 fn lifetime(response: &mut Message) -> Option<Duration> {
     let code = response.metadata.response_code;
     if response.metadata.truncation
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_responses_expire_with_the_ttl_of_their_records() {
+    fn cached_dns_responses_expire_with_the_ttl_of_their_records() {
         assert_eq!(after(&response(20, |_| {}), 5), Some(15));
         assert_eq!(after(&response(20, |_| {}), 20), None);
         assert_eq!(after(&response(300, |_| {}), 29), Some(271));

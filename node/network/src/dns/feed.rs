@@ -1,7 +1,7 @@
 //! The line-based protocol between the agent and the DNS process, over a pair of sockets.
 //!
-//! The agent sends JSON, [`Settings`] first; the process sends [`READY`], [`METRICS`] and its log. Both are always the same binary, so this
-//! is not a stable format.
+//! The agent sends lines of JSON, beginning with [`Settings`]. The DNS process sends [`READY`], [`METRICS`] and its log lines. Both sides
+//! always run the same binary, so the format need not be stable.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

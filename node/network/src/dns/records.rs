@@ -76,7 +76,7 @@ fn asks(kind: RecordType, for_type: RecordType) -> bool {
 }
 
 impl Zone<'_> {
-    /// Looks up the records of a name in the cluster's zone. `classify` is the form that the name was found to have.
+    /// Looks up the records of `name` in the cluster's zone. `classify` says what the name refers to, such as a Service or a pod.
     pub(super) fn find(&self, name: &Name, classify: &NameKind, kind: RecordType) -> Lookup {
         match classify {
             NameKind::Apex => records(self.apex(name, kind)),

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn large_responses_are_truncated_only_over_udp() {
+    fn large_dns_responses_are_truncated_only_over_udp() {
         let state = crowded(200);
         let mut request = question("db.ns.svc.cluster.local.", RecordType::A);
         let message = replied(&request, Some(&state));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_client_cannot_use_all_slots_of_the_concurrency_limit() {
+    fn one_client_cannot_use_up_the_limit_on_concurrent_dns_queries() {
         let slots = Slots::new(8);
         let take_all = |n| Vec::from_iter(std::iter::from_fn(|| slots.take([10, 42, 0, n].into())));
         let taken = [1, 2, 3, 4, 5].map(take_all);

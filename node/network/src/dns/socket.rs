@@ -15,7 +15,7 @@ use super::DnsError;
 /// How many TCP connections may wait to be accepted.
 const BACKLOG: i32 = 256;
 
-/// The sockets of the cluster DNS; neither blocks.
+/// The UDP socket and the TCP listener of the cluster DNS. Both are non-blocking.
 pub(super) struct Sockets {
     pub(super) udp: UdpSocket,
     pub(super) tcp: TcpListener,

@@ -65,8 +65,8 @@ pub(super) fn limit_ttls(response: &mut [u8], seconds: u32) -> Option<()> {
     Some(())
 }
 
-/// The query without its EDNS options, which a server may ignore (RFC 6891, 6.1.2). The decoder rejects some that are valid, such as
-/// a client subnet of the family 0.
+/// Returns the DNS query without its EDNS options, which a server may ignore (RFC 6891, 6.1.2). They are removed because the DNS decoder
+/// rejects some valid options, such as a client subnet with the address family 0.
 pub(super) fn without_options(query: &[u8]) -> Option<Vec<u8>> {
     let start = HEADER_BYTES + question(query)?.len();
     // The root's name, the type OPT, the payload size and the flags; then the length of the options.
@@ -95,7 +95,7 @@ mod tests {
     const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
     #[test]
-    fn a_response_must_repeat_the_question() {
+    fn dns_response_with_a_different_question_does_not_match_the_query() {
         let response = |question: &[u8]| [b"\0\x07\x81\x80\0\x01\0\0\0\0\0\0", question].concat();
         assert!(is_response_to(&response(b"\x01A\0\0\x01\0\x01"), QUERY));
         assert!(!is_response_to(&response(b"\x01b\0\0\x01\0\x01"), QUERY));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_with_a_client_subnet_of_the_family_0_is_decoded() {
+    fn dns_query_with_an_edns_client_subnet_of_address_family_0_can_be_decoded() {
         let mut query = [QUERY, b"\0\0\x29\x10\0\0\0\x80\0\0\x08\0\x08\0\x04\0\0\0\0"].concat();
         query[11] = 1;
         let message = Message::from_vec(&without_options(&query).unwrap()).unwrap();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn limiting_ttls_lowers_only_those_above_the_limit() {
+    fn capping_the_ttls_of_a_dns_response_lowers_only_those_above_the_cap() {
         let response = |long: &[u8]| {
             let address = [b"\xc0\x0c\0\x01\0\x01", long, b"\0\x04\xc0\0\x02\x01"].concat();
             let short = b"\x01b\xc0\x0c\0\x10\0\x01\0\0\0\x05\0\x01\0";

@@ -194,7 +194,7 @@ impl<'a> Saved<'a> {
     }
 
     /// Returns the index of the first rule in a `filter` chain that drops or rejects all remaining packets, directly or in the chain that
-    /// it jumps to. The kernel allows no loops of chains.
+    /// it jumps to. The recursion ends because the kernel allows no cycles of jumps between chains.
     pub(crate) fn catch_all(&self, chain: &str) -> Option<usize> {
         self.rules("filter", chain)
             .iter()

@@ -38,7 +38,7 @@ pub(crate) async fn outline(table: &str) -> Ruleset {
     outline
 }
 
-/// The packets that each named counter of a table has counted.
+/// Returns the name and the packet count of each named counter in an nftables table.
 pub(crate) async fn counters(table: &str) -> Vec<(String, u64)> {
     let listed = list(&format!("counters table {table}")).await;
     let words: Vec<&str> = listed.split_whitespace().collect();

@@ -23,7 +23,7 @@ pub(crate) struct TableWatch {
     tables: &'static [&'static str],
     /// The nftables generation id up to which transactions have been counted.
     generation: Option<u32>,
-    /// Whether the transaction that is being read changes one of the tables.
+    /// Whether the nftables transaction whose notifications are being read changes one of the watched tables.
     touching: bool,
     count: u32,
 }

@@ -29,7 +29,8 @@ const POD_DEVICE: &str = "veth";
 /// A function that returns the MTU for pods, or `None` if the link to other nodes is missing.
 pub(crate) type PodMtu<'a> = &'a (dyn Fn(&Observed) -> Option<u32> + Sync);
 
-/// A change that removes one difference between the kernel's state and the plan.
+/// A change to the pod bridge, or to its addresses, routes or ports, that removes one difference between the kernel's state and the desired
+/// state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Repair {
     Mac,
@@ -118,8 +119,8 @@ pub(super) async fn reconcile(
     outcome
 }
 
-/// Returns the changes that bring the kernel's state to the plan, in the order in which they can be applied. `recorded` names the devices
-/// of pods.
+/// Returns the changes that bring the pod bridge from its `observed` state to the desired state in `plan`, in the order in which they can
+/// be applied. `recorded` holds the names of the pods' network devices.
 fn repairs(
     plan: &Plan,
     mtu: u32,

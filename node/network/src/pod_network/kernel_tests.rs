@@ -49,7 +49,7 @@ fn source(from: &Namespace, to: &Namespace, address: &'static str) -> String {
 }
 
 #[test]
-fn ipv6_is_routed_between_pods_and_masqueraded_outside() {
+fn ipv6_pod_traffic_is_routed_between_pods_and_masqueraded_when_it_leaves_the_cluster() {
     if let Some(reason) = testbed::missing(&["ip", "nft", "ip6tables"]) {
         return testbed_core::skip::because(&reason);
     }

@@ -291,7 +291,8 @@ impl Kernel {
         }
     }
 
-    /// Writes a change to the kernel; each transaction changes both tables. Without a `change`, the tables are replaced.
+    /// Writes a change of the two NetworkPolicy nftables tables to the kernel. Each transaction covers both tables. If `change` is `None`,
+    /// both tables are replaced in full.
     async fn write(
         &mut self,
         change: Option<Difference>,

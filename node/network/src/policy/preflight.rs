@@ -1,4 +1,5 @@
-//! Loads the rules for a policy with every kind of peer and port, to see whether this machine's kernel and `nft` take them.
+//! A preflight check that loads the rules for a sample NetworkPolicy with every kind of peer and port, to verify that this machine's kernel
+//! and `nft` accept them.
 
 use std::sync::Arc;
 

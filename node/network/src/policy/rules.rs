@@ -106,7 +106,8 @@ impl NamespaceRules {
         Some(builder.rules).filter(|rules| !rules.isolated.is_empty())
     }
 
-    /// Returns rules that deny all traffic of the same pods, in the directions in which they are isolated.
+    /// Replaces a namespace's NetworkPolicy rules with rules that deny all traffic of the pods that they isolate, in the directions in
+    /// which those pods are isolated.
     pub(super) fn closed(self, config: &PolicyConfig) -> Self {
         let mut closed = NamespaceRules {
             filter: base(config),

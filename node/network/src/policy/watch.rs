@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rejected_policy_watch_is_a_failure_and_never_means_that_there_are_no_policies() {
+    async fn rejected_network_policy_watch_is_an_error_and_not_an_empty_list_of_policies() {
         for code in [403, 404, 503] {
             let status = json!({"kind": "Status", "status": "Failure", "code": code});
             let event = master(vec![(code, status.to_string())]).next().await;
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn policy_snapshot_is_discarded_if_its_stream_ends_before_it_is_complete() {
+    async fn network_policy_snapshot_is_discarded_if_its_stream_ends_before_it_is_complete() {
         let cut = format!("\"snapshot\"\n{NAMESPACE}\n");
         let whole = format!("\"snapshot\"\n\"synced\"\n\"heartbeat\"\n{NAMESPACE}\n");
         let mut events = master(vec![(200, cut), (200, whole)]);

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn large_services_use_up_only_the_rule_budget_of_their_own_namespace() {
+    fn large_services_use_up_only_their_own_namespaces_limit_on_service_proxy_rules() {
         for shape in [[300, 300, 0, 1], [100, 0, 100, 1], [100, 0, 0, 1000]] {
             let (mut state, mut budget) = (ServiceState::default(), Budget::default());
             let key = |name: &str| BTreeSet::from([("a".to_owned(), name.to_owned())]);

@@ -121,7 +121,7 @@ fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
     state
 }
 
-/// Runs a test with each kind of firewall that this machine has.
+/// Runs `test` once for each proxy mode, nftables and iptables, whose programs this machine has.
 fn each_mode(bridge_netfilter: bool, test: impl Fn(&Testbed)) {
     for (mode, program) in [
         (ProxyMode::Nftables, "nft"),

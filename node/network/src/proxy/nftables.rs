@@ -32,7 +32,7 @@ pub(super) fn table_name(family: IpFamily) -> String {
     format!("{} xebec", family.nft())
 }
 
-/// The rules of one Service. The same input gives the same text.
+/// Returns the nftables rules for the ports of one Service. The same input always gives the same rules.
 fn service_rules(ports: &[PlannedPort], config: &ProxyConfig) -> Ruleset {
     let mut builder = Builder::new(config);
     ports.iter().for_each(|port| builder.port(port));

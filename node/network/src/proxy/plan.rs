@@ -44,7 +44,8 @@ pub(super) struct Plan {
     pub(super) host_ports: Vec<HostPort>,
     /// For each Service with a `healthCheckNodePort`, the health check that this node serves to the Service's load balancer.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
-    /// The Services that this plan covers, with or without ports; `None` for all.
+    /// The keys of the Services that this plan covers, including Services for which it has no ports. `None` means that it covers all
+    /// Services.
     scope: Option<BTreeSet<Key>>,
 }
 
@@ -162,7 +163,7 @@ impl Plan {
         self.services.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the UDP frontends of these Services and of the host ports.
+    /// Returns the UDP ports and addresses of `services` and of the host ports, each with the endpoints that may answer there.
     pub(super) fn udp<'a>(&self, services: impl Iterator<Item = &'a Key>) -> UdpFrontends {
         let mut udp = UdpFrontends::default();
         for planned in services.flat_map(|key| self.ports_of(key)) {

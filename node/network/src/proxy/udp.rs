@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_to_addresses_that_are_not_endpoints_are_stale() {
+    fn udp_conntrack_entry_is_stale_if_it_leads_to_an_address_that_is_not_an_endpoint() {
         let before = frontends(&["10.42.0.1:53", "10.42.0.2:53"], Some("10.42.0.7:514"));
         let now = frontends(&["10.42.0.2:53"], Some("10.42.0.8:514"));
         let none = UdpFrontends::default();

@@ -24,7 +24,7 @@ pub(super) struct Device<'a> {
 }
 
 impl Device<'_> {
-    /// Creates the device or corrects what differs, and returns its index.
+    /// Creates the tunnel device, or corrects those of its settings that differ from the desired state. Returns its interface index.
     pub(super) async fn ensure(
         self,
         handle: &Handle,

@@ -180,8 +180,8 @@ fn link_with<'a>(addresses: &[IpAddr], observed: &'a Observed) -> Option<&'a Lin
     )
 }
 
-/// Returns the other nodes, each with its addresses. An address that this node has too is left out: behind NAT two nodes may share an
-/// InternalIP, which then leads nowhere.
+/// Returns the other nodes, each with its addresses. An address that this node has too is left out: two nodes behind NAT may have the same
+/// InternalIP, so they cannot reach each other at that address.
 pub(super) fn others<'a>(
     nodes: &'a Nodes,
     config: &'a RoutesConfig,

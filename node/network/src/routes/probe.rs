@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_in_a_large_cluster_sends_about_one_probe_per_second() {
+    fn a_node_in_a_large_cluster_sends_about_one_probe_per_second_to_test_paths_to_other_nodes() {
         let peers = (0..2000_u32).map(|n| Peer {
             name: n.to_string(),
             pod_cidrs: vec![

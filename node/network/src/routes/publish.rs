@@ -1,6 +1,7 @@
-//! Publishes this node's network information in its Node object: annotations for other agents, and a condition for people.
+//! Publishes this node's network information in its Node object: annotations that other agents read, and a Node condition that tells
+//! operators about broken network paths.
 //!
-//! Each write patches only its own keys, so the heartbeat's conditions are never touched.
+//! Each write patches only its own keys, so the conditions that the agent's heartbeat writes are never changed.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

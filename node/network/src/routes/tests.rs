@@ -113,7 +113,7 @@ fn kernel_routes_follow_changes_of_nodes_and_links() {
 }
 
 #[test]
-fn checkpoint_keeps_the_fields_that_version_0_2_reads() {
+fn routes_checkpoint_keeps_the_node_fields_that_xebec_0_2_reads() {
     let node = json!({"metadata": {"name": "a"}, "spec": {"podCIDRs": ["fd42::/64", "10.42.0.0/24"]},
         "status": {"addresses": [{"type": "InternalIP", "address": "fd00::1"}, {"type": "InternalIP", "address": "192.0.2.1"}]}});
     let mut all = Nodes::new();

@@ -34,7 +34,8 @@ const KEEPALIVE_SECONDS: &str = "25";
 /// The number of seconds without a handshake after which a WireGuard session ends.
 const SESSION_SECONDS: u64 = 180;
 
-/// Returns whether `text` is a WireGuard key: 32 bytes in canonical base64. Nothing else is written to a configuration.
+/// Returns whether `text` is a WireGuard key: 32 bytes in canonical base64. Only text that passes this check is written to the WireGuard
+/// configuration as a key.
 pub(super) fn is_key(text: &str) -> bool {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
     matches!(text.as_bytes(), [body @ .., last, b'=']

@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn cache_records_which_services_changed() {
+    async fn service_cache_records_which_services_changed() {
         let cache = ServiceCache::empty();
         let slice = |service: &str| -> EndpointSlice {
             let labels = json!({"kubernetes.io/service-name": service});

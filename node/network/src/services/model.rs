@@ -138,8 +138,9 @@ pub struct ServiceInfo {
     pub ports: Vec<ServicePort>,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
-    /// The ports that the built-in load balancer has granted the Service at its load balancer addresses; `None` for all. A port that was
-    /// just added to the spec may belong to another Service.
+    /// The ports that the built-in load balancer has granted the Service at its load balancer addresses, or `None` if the Service may use
+    /// all its ports. They can differ from the spec's ports, because a port that was just added to the spec may be in use by another
+    /// Service.
     #[serde(default)]
     pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
     /// Whether each node serves the ports in `granted_ports` at its own address, even if the Service's status does not list that address.
@@ -160,7 +161,8 @@ pub struct ServiceInfo {
     /// Whether the Service has a pod selector.
     #[serde(default)]
     pub has_selector: bool,
-    /// How the Service selects its pods. Checkpoints of version 0.3 lack this.
+    /// How the Service selects its endpoints: its pod selector, target ports and IP families. Checkpoints that Xebec 0.3 wrote lack this
+    /// field.
     #[serde(default)]
     pub selection: Option<Selection>,
     /// Whether `load_balancer_ips` are from the cluster's pool, and so are announced by a node.

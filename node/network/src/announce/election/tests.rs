@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn each_address_soon_gets_exactly_one_holder_which_does_not_change_afterwards(
+    fn election_soon_gives_each_load_balancer_ip_to_exactly_one_node_which_then_keeps_it(
         ids in prop::collection::btree_set(any::<u64>(), 4),
         phases in prop::collection::vec((prop::array::uniform4(condition()), 1..150u32), 1..10),
     ) {
@@ -105,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn pool_address_moves_only_if_its_node_stays_less_healthy_than_another_node() {
+fn load_balancer_ip_moves_only_if_its_node_stays_less_healthy_than_another_node() {
     use Condition::*;
     // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
     let table: [&[(u32, [Condition; 2], u64)]; 6] = [
@@ -178,7 +178,7 @@ fn is_taken(
 }
 
 #[test]
-fn election_never_takes_the_address_of_a_host_that_answers_probes_slowly_on_a_lossy_link() {
+fn node_never_claims_a_load_balancer_ip_whose_owner_answers_probes_slowly_on_a_lossy_link() {
     let conflict = |node: &mut Election, address, now| _ = node.conflict(address, now);
     for millis in [0, 250, 1900] {
         let delay = Duration::from_millis(millis);
@@ -192,7 +192,7 @@ fn election_never_takes_the_address_of_a_host_that_answers_probes_slowly_on_a_lo
 }
 
 #[test]
-fn node_does_not_take_an_address_whose_holder_stops_advertising_but_still_answers_probes() {
+fn node_does_not_take_a_load_balancer_ip_whose_holder_stops_advertising_but_answers_probes() {
     assert!(!is_taken(true, TICK, |_| false, Election::holder_responded));
     let is_lost = |probe| probe % 3 == 0;
     assert!(!is_taken(true, TICK, is_lost, Election::holder_responded));

@@ -82,7 +82,7 @@ fn kubernetes_directive_serves_cluster_names_under_additional_domains() {
 }
 
 #[test]
-fn a_zone_file_is_served() {
+fn corefile_file_directive_serves_the_records_of_a_dns_zone_file() {
     let server = "corp.example:53 {\n errors\n cache 30\n file /etc/coredns/custom/corp.db\n}";
     let rows = [
         "GIT.corp.example A NoError 192.0.2.1",
@@ -165,7 +165,7 @@ fn corefile_rewrite_and_template_directives_change_the_dns_answers() {
 }
 
 #[test]
-fn invalid_directives_are_reported_and_the_rest_takes_effect() {
+fn invalid_corefile_directives_are_reported_and_the_valid_ones_take_effect() {
     let servers = "good {\n log\n hosts {\n 192.0.2.1 a.good\n 192.0.2.300 b.good\n }\n}
         tls.example { forward . tls://192.0.2.9 }
         .:53 other:5353 good { file none.db }
@@ -250,13 +250,13 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn printed_directives_parse_back_unchanged(directives in directives()) {
+    fn printed_corefile_directives_parse_back_unchanged(directives in directives()) {
         let text = print(&directives);
         prop_assert_eq!(syntax::parse(&text).map(|read| print(&read)), Ok(text));
     }
 
     #[test]
-    fn arbitrary_text_in_later_config_map_keys_does_not_break_an_earlier_key(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
+    fn arbitrary_text_in_later_keys_of_coredns_custom_does_not_break_an_earlier_key(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
         let (custom, _) = read(&[
             ("a.server", "good { hosts { 192.0.2.1 good } }"),
             ("b.server", &text),

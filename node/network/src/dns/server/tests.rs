@@ -132,7 +132,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn unresponsive_resolver_is_skipped_until_it_recovers() {
+async fn unresponsive_upstream_dns_resolver_is_skipped_until_it_recovers() {
     let ((first, a), (_second, b)) = (Upstream::start().await, Upstream::start().await);
     let directives = format!("forward . {a} {b} {{ policy sequential }}");
     let client = start(Ipv4Addr::LOCALHOST.into(), &[], &directives);
@@ -160,7 +160,7 @@ async fn unresponsive_resolver_is_skipped_until_it_recovers() {
 }
 
 #[tokio::test]
-async fn alias_chains_and_large_responses_are_resolved_through_upstream_resolvers() {
+async fn cname_chains_and_large_dns_responses_are_resolved_through_upstream_resolvers() {
     let (_upstream, address) = Upstream::start().await;
     let alias = |to: &str| json!({"type": "ExternalName", "externalName": to});
     let services = [
@@ -245,7 +245,7 @@ async fn node_names_resolve_forward_and_in_reverse() {
 }
 
 #[tokio::test]
-async fn addresses_in_forwarded_responses_are_rotated() {
+async fn dns_server_varies_the_order_of_a_records_in_forwarded_responses() {
     let (_upstream, address) = Upstream::start().await;
     let services = [(
         "alias",

@@ -56,7 +56,7 @@ fn link_local(host: &Host) -> String {
 }
 
 #[test]
-fn policies_also_apply_to_frames_that_the_bridge_forwards_directly_between_pods() {
+fn network_policies_also_apply_to_frames_that_the_bridge_forwards_directly_between_pods() {
     if !can_run() {
         return;
     }

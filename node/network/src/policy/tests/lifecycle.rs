@@ -13,7 +13,7 @@ fn tables(node: &Node) -> usize {
 }
 
 #[test]
-fn policies_apply_once_a_pod_is_admitted_and_no_access_carries_over_from_an_earlier_pod() {
+fn network_policies_apply_before_a_pod_starts_and_a_reused_pod_ip_inherits_no_access() {
     if !can_run() {
         return;
     }
@@ -69,7 +69,7 @@ fn policies_apply_once_a_pod_is_admitted_and_no_access_carries_over_from_an_earl
 }
 
 #[test]
-fn policy_rules_outlive_the_agent_and_are_restored_without_a_master() {
+fn network_policy_rules_outlive_the_agent_and_are_restored_without_a_master() {
     if !can_run() {
         return;
     }

@@ -55,7 +55,7 @@ fn products() -> [(&'static str, Vec<Value>, bool); 5] {
 }
 
 #[test]
-fn large_policies_keep_the_ruleset_bounded_and_block_pods_only_in_their_own_namespace() {
+fn large_network_policies_keep_the_ruleset_bounded_and_block_pods_only_in_their_namespace() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4],

@@ -305,7 +305,7 @@ fn connect(nodes: &[Node; 2], outsider: &Host) {
 }
 
 #[test]
-fn connections_under_random_policies_match_the_api_documentation() {
+fn random_network_policies_allow_and_deny_connections_as_the_api_documentation_specifies() {
     if !can_run() {
         return;
     }

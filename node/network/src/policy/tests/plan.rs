@@ -56,7 +56,7 @@ fn apply(table: &mut Ruleset, edit: &Edit) {
 }
 
 #[test]
-fn incremental_edits_give_the_same_tables_as_a_new_plan() {
+fn incremental_network_policy_updates_give_the_same_nftables_tables_as_a_full_rebuild() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4, IpFamily::V6],

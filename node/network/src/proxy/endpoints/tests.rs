@@ -191,7 +191,7 @@ fn topology_hints_apply_only_if_every_endpoint_has_them() {
 }
 
 #[test]
-fn slices_labelled_as_headless_are_ignored() {
+fn service_proxy_ignores_endpoint_slices_that_are_labelled_as_headless() {
     let web = json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80}]});
     let mut state = state(web, &[("10.42.0.1", "a", true, true, false)]);
     let service = state.service("ns", "web").expect("there").clone();

@@ -62,7 +62,8 @@ fn hash(text: &str) -> String {
 mod tests {
     use super::hash;
 
-    /// The expected chain names are those of a real kube-proxy, as in its own tests.
+    /// Checks the hashes in iptables chain names against those of a real kube-proxy. The expected values are those in kube-proxy's own
+    /// tests.
     #[test]
     fn chain_names_match_those_of_kube_proxy() {
         assert_eq!(hash("ns1/svc1:p80tcp"), "XPGD46QRK7WJZT7O");

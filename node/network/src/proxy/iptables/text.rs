@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_chains_that_differ_are_written() {
+    fn iptables_update_writes_only_the_chains_that_have_changed() {
         let old = tables(&[("A", &["-j B"]), ("B", &["-j C"]), ("C", &[])]);
         let new = tables(&[("A", &["-j D"]), ("C", &[]), ("D", &["-j C", "-j RETURN"])]);
         assert_eq!(old.since(&old), "");

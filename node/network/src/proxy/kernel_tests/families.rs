@@ -301,7 +301,7 @@ fn load_balancer_addresses_work_in_both_ip_families() {
 }
 
 #[test]
-fn external_ip_of_two_services_goes_to_the_other_when_the_one_that_serves_it_is_deleted() {
+fn external_ip_shared_by_two_services_moves_to_the_second_when_the_first_is_deleted() {
     each_mode(|node| {
         let spec = json!({"externalIPs": BOTH.map(|family| family.pool), "ports": [{"port": 80}]});
         node.serve(spec.clone(), Value::Null, &[1]);

@@ -74,7 +74,7 @@ fn session_affinity_survives_a_proxy_restart() {
 }
 
 #[test]
-fn conntrack_timeout_set_by_the_host_is_kept() {
+fn service_proxy_keeps_a_conntrack_timeout_that_the_administrator_has_set() {
     each_mode(false, |testbed| {
         let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout";
         testbed

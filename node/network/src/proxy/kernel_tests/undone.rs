@@ -220,7 +220,7 @@ fn comes_back(mode: ProxyMode, commands: &[&str]) {
 }
 
 #[test]
-fn devices_routes_sysctls_and_files_are_restored_after_external_changes() {
+fn network_devices_routes_sysctls_and_files_are_restored_after_external_changes() {
     comes_back(ProxyMode::Nftables, &DEVICES);
 }
 
@@ -235,7 +235,7 @@ fn iptables_rules_are_restored_after_external_changes() {
 }
 
 #[test]
-fn without_a_master_the_rules_keep_working_and_deleted_rules_are_restored_from_checkpoints() {
+fn without_a_master_service_rules_keep_working_and_are_restored_from_disk_if_deleted() {
     let Some((testbed, agent)) = testbed(ProxyMode::Nftables) else {
         return;
     };

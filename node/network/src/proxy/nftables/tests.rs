@@ -54,7 +54,7 @@ fn check(
 }
 
 #[test]
-fn cluster_ip_renders_the_expected_ruleset() {
+fn cluster_ip_service_gets_the_expected_nftables_rules() {
     check(
         json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],
@@ -126,7 +126,7 @@ fn load_balancer_rules_apply_source_ranges_and_the_local_traffic_policy() {
 }
 
 #[test]
-fn session_affinity_renders_the_expected_ruleset() {
+fn service_with_session_affinity_gets_the_expected_nftables_rules() {
     check(
         json!({"clusterIP": "10.43.0.5", "sessionAffinity": "ClientIP", "ports": [{"port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],

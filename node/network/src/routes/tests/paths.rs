@@ -140,7 +140,7 @@ fn ipv4_and_ipv6_pod_traffic_crosses_an_ipv6_router_with_a_small_mtu() {
 }
 
 #[test]
-fn tunnel_uses_external_addresses_behind_nat() {
+fn vxlan_tunnel_between_nodes_behind_nat_uses_their_external_ips() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -152,7 +152,7 @@ fn tunnel_uses_external_addresses_behind_nat() {
 }
 
 #[test]
-fn probes_select_the_external_address_when_the_internal_address_is_unreachable() {
+fn tunnel_to_a_node_uses_its_external_ip_when_its_internal_ip_is_unreachable() {
     let Some(cluster) = Cluster::new(Backend::Vxlan, V4) else {
         return;
     };
@@ -208,7 +208,7 @@ fn pod_traffic_uses_the_configured_network_interface() {
 }
 
 #[test]
-fn broken_path_is_reported_until_it_works_again() {
+fn broken_network_path_between_nodes_is_reported_until_it_works_again() {
     let Some(cluster) = Cluster::new(Backend::Auto, V4) else {
         return;
     };
