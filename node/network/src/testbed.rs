@@ -170,7 +170,7 @@ impl Namespace {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Connects two namespaces by a pair of devices; `other` gets `eth0`.
+    /// Connects this network namespace to `other` with a veth pair. This end is named `device`, and the end in `other` is named `eth0`.
     pub fn plug(&self, device: &str, other: &Namespace) {
         self.ip(&format!(
             "link add {device} type veth peer name eth0 netns {}",

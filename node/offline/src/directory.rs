@@ -38,7 +38,8 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
 pub struct Directory {
     path: PathBuf,
     key_file: PathBuf,
-    /// The objects that the files are known to hold, and the content of the key file that they were written with.
+    /// The objects that the directory's files are known to hold. The field `secret` has the content of the key file with which they were
+    /// encrypted.
     written: Snapshot,
     secret: Vec<u8>,
 }
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changed_objects_are_saved_and_a_damaged_file_loses_only_its_own_object() {
+    fn offline_store_rewrites_only_changed_objects_and_a_damaged_file_loses_only_one_object() {
         let root = tempfile::tempdir().unwrap();
         let file = |key| root.path().join("objects").join(file_name(key));
         assert_eq!(at(&root).load().unwrap(), objects(&[]));
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn after_the_encryption_key_changes_loading_fails_until_all_objects_are_saved_again() {
+    fn offline_store_fails_to_load_after_its_encryption_key_changes_until_it_is_saved_again() {
         let root = tempfile::tempdir().unwrap();
         let (mut running, key) = (at(&root), root.path().join("key"));
         running.save(&objects(&["a"])).unwrap();

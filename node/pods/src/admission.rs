@@ -1,8 +1,8 @@
 //! Admission of the pods that are bound to the node. It makes the kubelet's checks in the same order, with the same reasons and messages.
-//! Only `admitter` does I/O.
+//! Only the submodule `admitter` does I/O.
 //!
-//! The scheduler has already made most of these checks, but a pod that sets its own node bypasses the scheduler. A pod that the node has
-//! admitted is not checked again.
+//! The scheduler has already made most of these checks, but a pod that is created with `spec.nodeName` bypasses the scheduler. A pod that
+//! the node has admitted is not checked again.
 //!
 //! Upstream: `pkg/kubelet/lifecycle`.
 

@@ -91,7 +91,8 @@ pub struct Pods {
     synced: watch::Sender<bool>,
     /// The lock that is held from a pod's admission until the pod is counted among the node's pods.
     admission: tokio::sync::Mutex<()>,
-    /// The deleted pods that a restore of the cluster has brought back, by uid. Each starts again once its previous worker has ended.
+    /// The pods that were deleted and have reappeared because the cluster was restored from a backup, keyed by uid. Each starts again once
+    /// its previous worker has ended.
     returned: Mutex<BTreeMap<String, Pod>>,
     /// The lock that is held while a full list of pods is applied. The list comes from the API server, or from the copies that the node has
     /// saved on disk.

@@ -54,7 +54,7 @@ pub struct Container {
     pub reason: String,
     pub message: String,
     pub(crate) restart_count: u32,
-    /// How often all containers of the pod had been restarted together when this one was created.
+    /// How many times all containers of the pod had been restarted together (`RestartAllContainers`) when this container was created.
     pub(crate) pod_restarts: u32,
     pub hash: String,
     pub log_path: String,
@@ -220,7 +220,7 @@ impl Observed {
         self.containers.iter().find(|c| c.name == name)
     }
 
-    /// The container of that name that ended before the newest one.
+    /// Returns the second newest instance of the container `name`: the one that ended before the newest.
     pub fn previous(&self, name: &str) -> Option<&Container> {
         self.containers.iter().filter(|c| c.name == name).nth(1)
     }

@@ -35,7 +35,8 @@ pub use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
 /// The number of attempts for a probe that cannot be executed.
 const TRIES: usize = 3;
-/// The age up to which a container that is not ready is probed again quickly, as the kubelet does with each status update.
+/// While a container is younger than this and has not become ready, its readiness probe is repeated after `QUICK_RETRY` instead of a whole
+/// period. The kubelet similarly runs an extra readiness probe with each status update.
 const QUICK_RETRY_AGE: Duration = Duration::from_secs(2);
 const QUICK_RETRY: Duration = Duration::from_secs(1);
 

@@ -81,7 +81,7 @@ fn pod_workers_keep_their_invariants_under_random_faults() {
 /// Replays the simulation seeds that are known to have exposed bugs: a restart count that decreased, logs that were not removed, and a Job
 /// that was marked complete because of a node shutdown that was then cancelled.
 #[test]
-fn previously_failing_seeds_pass() {
+fn pod_worker_simulation_passes_with_the_seeds_that_once_exposed_bugs() {
     for seed in [559, 1822, 1999, 2258, 3894, 4986] {
         assert_eq!(run(seed).0, None, "seed {seed}");
     }

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnel_reaches_only_pods_that_run_on_this_node() {
+    fn master_can_reach_only_this_nodes_own_pods_through_the_node_tunnel() {
         let pem = || Pem::Inline(String::new());
         let identity = || Identity {
             cert: pem(),

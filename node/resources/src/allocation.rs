@@ -25,7 +25,7 @@ use crate::cpu_manager::CpuManager;
 /// The name of the file that stores the resources allocated to a pod. The file is next to the pod's volumes, and is removed with them.
 const FILE_NAME: &str = "resources.json";
 
-/// The key of pod-level resources (KEP-2837) among those of containers.
+/// The key under which the pod-level resources (KEP-2837) are stored in a map that is otherwise keyed by container name.
 pub const POD_LEVEL: &str = "/pod";
 
 /// Resource requirements keyed by container name. The pod-level resources have the key [`POD_LEVEL`].

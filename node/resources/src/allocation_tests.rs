@@ -74,7 +74,7 @@ fn resize_is_deferred_unless_the_node_has_enough_free_resources() {
 }
 
 #[test]
-fn released_resources_go_to_the_pod_with_the_highest_priority() {
+fn freed_resources_go_to_the_deferred_resize_of_the_pod_with_the_highest_priority() {
     let node = Node::new();
     for uid in ["a", "b", "c"] {
         node.add(&pod(uid, "300m", 0, 1));
@@ -91,7 +91,7 @@ fn released_resources_go_to_the_pod_with_the_highest_priority() {
 /// Checks that the resources allocated to a pod's containers survive a restart of the agent. If the pod's spec in the API has different
 /// resources after the restart, the agent treats them as a request to resize, and not as already allocated.
 #[test]
-fn allocations_survive_a_restart_of_the_agent() {
+fn allocated_pod_resources_survive_a_restart_of_the_agent() {
     let node = Node::new();
     node.add(&pod("a", "300m", 0, 1));
     node.allocations.complete();

@@ -279,7 +279,8 @@ impl Cgroups {
         self.tree.unreclaimable_memory(path)
     }
 
-    /// Returns the CPUs that the kernel allows a container, or `None` if the runtime keeps its cgroup elsewhere.
+    /// Returns the CPUs on which the kernel allows the container `id` to run, or `None` if the container's `cpuset.cpus` is not found under
+    /// the pod's cgroup.
     pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
         let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));
         let names = [id.to_owned(), format!("cri-containerd-{id}.scope")];

@@ -1,4 +1,4 @@
-//! Statistics of the host: its memory, its start, the traffic of a network namespace, the names of its disks.
+//! Reads statistics of the host: its memory, its boot time, the traffic of a network namespace, and the device names of its disks.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

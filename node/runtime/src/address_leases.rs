@@ -1,7 +1,8 @@
 //! Reconciles the IP leases and result files of the CNI plugins with the runtime's sandboxes.
 //!
-//! host-local leases a pod's address by a file that it never syncs, and frees it only when that very sandbox is stopped. A power cut
-//! or a full disk leaves leases that are empty or belong to no sandbox, until the node's range is used up.
+//! The IPAM plugin `host-local` records each pod's address in a lease file that it never syncs to disk, and frees the address only when the
+//! sandbox named in that file is stopped. A power cut or a full disk therefore leaves leases that are empty or belong to no sandbox. They
+//! would accumulate until the node's range is used up.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;

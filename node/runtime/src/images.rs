@@ -1,9 +1,9 @@
-//! Container images: pulled from a registry (`pull`, `keyring`, `node_credentials`), or imported: the built-in pause image and the archives in
-//! `DATA_DIR/agent/images/`.
+//! Gets container images onto the node. An image is either pulled from a registry (`pull`, `keyring`, `node_credentials`) or imported. The
+//! imported images are the built-in pause image and the archives in `DATA_DIR/agent/images/`.
 //!
-//! Imports go through containerd's own `ctr` tool, which is part of every containerd package: an import is a
-//! content upload, an index walk, a diff per layer and a snapshot, all of which `ctr` already does inside one lease.
-//! The import must not know pods or the Kubernetes API.
+//! Imports use containerd's own `ctr` tool, which is part of every containerd package. An import must upload the content, walk the image
+//! index, apply each layer's diff and create a snapshot, and `ctr` already does all of that inside one containerd lease. The import code
+//! must not depend on pods or the Kubernetes API.
 //!
 //! Upstream: `pkg/kubelet/images`.
 

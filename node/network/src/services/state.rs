@@ -41,7 +41,8 @@ pub(crate) enum Change {
 }
 
 impl Snapshot {
-    /// Returns the changes that turn `old` into this snapshot. Additions come first, so that no name is missing between two changes.
+    /// Returns the changes that turn `old` into this snapshot. Additions and updates come before deletions, so that no DNS name is
+    /// temporarily missing while the changes are applied one by one.
     pub(crate) fn changes_since(&self, old: &Snapshot) -> Vec<Change> {
         let (services, gone_services) = difference(&old.services, &self.services, |service| {
             (&service.namespace, &service.name)
@@ -56,7 +57,7 @@ impl Snapshot {
         changes.collect()
     }
 
-    /// Replaces all slices of these Services.
+    /// Returns this snapshot with all EndpointSlices of `services` replaced by `slices`.
     pub(super) fn with_slices(
         mut self,
         services: &BTreeSet<Key>,

@@ -47,7 +47,7 @@ fn list(value: &str) -> (u16, Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watcher_gets_the_stored_object_while_offline_and_the_current_one_after_reconnecting() {
+async fn offline_client_watch_yields_the_stored_object_and_after_reconnecting_the_current_one() {
     for (kind, last) in [("MODIFIED", "second"), ("DELETED", "")] {
         let event = json!({"type": kind, "object": map("second")});
         let (client, offline) = node(vec![list("first"), (200, event), list("third")]);

@@ -112,7 +112,7 @@ impl Pods {
     }
 }
 
-/// Tells the worker of each static pod its mirror pod.
+/// Passes each static pod's current mirror pod to the worker of that static pod.
 fn link(handles: &BTreeMap<String, Handle>, mirrors: &Mirrors) {
     for handle in handles.values() {
         let pod = handle.desired.borrow().pod.clone();

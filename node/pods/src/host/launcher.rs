@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runtime_handler_without_user_namespaces_gives_an_error() {
+    fn user_namespace_pod_is_rejected_if_its_runtime_handler_does_not_support_user_namespaces() {
         let check = |handler, features: Option<bool>, expect: Result<(), &str>| {
             let features = features.map(|user_namespaces| HandlerFeatures {
                 user_namespaces,

@@ -44,7 +44,7 @@ pub struct Inputs {
     pub kernel: Kernel,
     /// The paths that this machine masks in containers besides the default ones.
     pub(crate) masked_paths: Vec<String>,
-    /// Whether a container that names no seccomp profile gets the runtime's.
+    /// Whether a container that specifies no seccomp profile gets the profile `RuntimeDefault`.
     pub(crate) seccomp_default: bool,
 }
 

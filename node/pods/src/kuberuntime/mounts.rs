@@ -330,7 +330,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn recursive_read_only_depends_on_the_mount_and_runtime_support() {
+    fn mount_is_recursively_read_only_only_if_it_asks_for_that_and_the_runtime_supports_it() {
         let check = |more: Value, features, expect: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v"});
             mount

@@ -14,7 +14,7 @@ const MAX_SEARCHES: usize = 32;
 /// The maximum length of a search domain, in bytes. Some versions of glibc abort if a domain or the search line exceeds its limit.
 const MAX_DOMAIN: usize = 253;
 const MAX_SEARCH_LINE: usize = 2048;
-/// The longest host name of the kernel, in bytes.
+/// The length in bytes to which a pod's name is truncated when it is used as the pod's hostname. It is the maximum length of a DNS label.
 const MAX_HOSTNAME: usize = 63;
 
 /// The DNS settings of the cluster and of this node.

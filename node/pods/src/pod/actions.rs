@@ -7,7 +7,7 @@ use node_core::waiting::Waiting;
 /// The reason why a container is killed, which determines its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KillReason {
-    /// The container's sandbox is gone.
+    /// The container is killed because its pod's sandbox is gone or is being replaced.
     Replaced,
     /// The container's spec changed, so a new container replaces it in any case.
     Changed,

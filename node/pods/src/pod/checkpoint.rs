@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoint_is_rewritten_only_if_it_differs_or_is_missing() {
+    fn pod_checkpoint_is_rewritten_only_if_it_differs_or_is_missing() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE_NAME);
         let inode = || file.metadata().ok().map(|metadata| metadata.ino());

@@ -320,7 +320,7 @@ fn exit_matching_a_restart_all_containers_rule_restarts_every_container_exactly_
 }
 
 #[test]
-fn container_that_the_agent_interrupted_is_restarted_on_failure_even_after_exit_code_0() {
+fn on_failure_policy_restarts_a_container_that_the_agent_killed_even_after_exit_code_0() {
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
     let mut ended = observed(&["a 0"]);
     ended.intents.interrupted.insert("id-a".into());

@@ -17,7 +17,7 @@ pub(super) enum Progress {
     Pending,
     /// Ordinary containers may run.
     Initialized,
-    /// An init container failed for good, and the pod with it.
+    /// An init container has failed and will not be restarted, so the pod has failed too.
     Failed,
 }
 

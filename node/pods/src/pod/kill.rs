@@ -1,5 +1,5 @@
-//! Kills containers within a grace period. All preStop hooks start at once; each container gets SIGTERM after its hook, a sidecar
-//! only after the containers that started later have ended.
+//! Kills containers within a grace period. All preStop hooks start at once, and each container gets SIGTERM when its own hook has finished.
+//! A sidecar also waits until the containers that started after it have ended.
 //!
 //! Upstream: `killContainer` in `pkg/kubelet/kuberuntime/kuberuntime_container.go`, and `kuberuntime_termination_order.go`.
 
@@ -34,7 +34,8 @@ pub(super) fn failure(action: &str, target: &str, error: &str, status: &tonic::S
     format!("failed to {action:?} for {target:?} with {error}: {why:?}")
 }
 
-/// The preStop hooks that have begun, by container id. They outlast a [`Killer`], so that each runs once.
+/// The preStop hooks that have begun, keyed by container id. They are kept longer than the [`Killer`] that started them, so that a hook
+/// does not run again when a kill is repeated.
 #[derive(Clone, Default)]
 pub(super) struct PreStopHooks(Arc<Mutex<BTreeMap<String, Shared<BoxFuture<'static, ()>>>>>);
 

@@ -16,7 +16,7 @@ use crate::observed::{Container, Sandbox, State};
 
 /// The exit code that is reported for a container that was removed from the runtime while it was running. It is the same as in the kubelet.
 const REMOVED_EXIT_CODE: i32 = 137;
-/// The longest termination message, in bytes, as the kubelet's.
+/// The maximum size of a container's termination message, in bytes. The kubelet has the same limit.
 const MESSAGE_LIMIT: u64 = 4096;
 /// The maximum size in bytes of a termination message that is taken from the container's log.
 const LOG_MESSAGE_LIMIT: usize = 2048;
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn externally_removed_container_stays_observed_as_exited_until_its_replacement_has_run() {
+    fn container_removed_by_another_program_counts_as_exited_until_its_replacement_has_run() {
         use State::{Created, Exited, Running};
         check(&[&[(0, Running)], &[]], "0 Exited 137");
         check(&[&[(0, Exited)], &[], &[]], "0 Exited 0");

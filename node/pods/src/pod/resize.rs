@@ -126,7 +126,7 @@ pub(super) fn decide(
     }
 }
 
-/// A running container whose resources are not those allocated to it.
+/// A running container that needs a resize, because its current resources differ from those allocated to it.
 struct Outdated<'a> {
     container: &'a Spec,
     id: &'a str,

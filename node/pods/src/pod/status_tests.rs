@@ -107,7 +107,7 @@ fn check(spec: Value, observed: &Observed, expect: Expect) {
 }
 
 #[test]
-fn pod_with_nothing_observed_is_pending() {
+fn pod_without_a_sandbox_or_containers_in_the_runtime_is_pending() {
     check(
         json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}),
         &Observed::default(),

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn status_patch_contains_only_the_changes() {
+    fn pod_status_patch_contains_only_the_changes() {
         let old = status(
             json!({"phase": "Pending", "reason": "x", "podIPs": [{"ip": "1.1.1.1"}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "r"}, {"type": "PodResizePending", "status": "True"}, {"type": "Mine", "status": "True"}]}),

@@ -44,7 +44,7 @@ const KILL_RETRY: Retry = Retry::new(2000, 10);
 /// cleanup.
 const CLEAN_UP_RETRY: Retry = Retry::new(2000, 32);
 
-/// The error that a wait was abandoned because the pod has to stop.
+/// The error with which a pod's worker stops waiting for an operation because the pod has to stop.
 pub(super) struct Interrupted;
 
 /// What a pod's worker does after one sync of the pod: sync again, wait, or end.

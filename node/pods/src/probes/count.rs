@@ -58,8 +58,8 @@ pub struct ProbeCounts {
 /// The key of a probe's counts: the pod's uid, the container's name and the probe's type.
 type Key = (String, String, &'static str);
 
-/// The probe counts of the whole process, which has one page of metrics. Each entry has the number of probes that use it, since a container
-/// and its replacement may both do so for a moment.
+/// The probe counts for the metrics. They are global, because the process serves one set of metrics. Each entry also has the number of
+/// probes that use it, since a container and its replacement may share an entry for a moment.
 static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
 
 /// Returns the result counts of all running probes, sorted by pod uid, container name and probe type.

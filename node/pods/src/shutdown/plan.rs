@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::config::{KubeletConfig, PriorityGracePeriod};
 use node_core::spec;
 
-/// The lowest priority of `system-cluster-critical` and `system-node-critical`.
+/// The priority from which a pod counts as critical. It is the value of `system-cluster-critical`, which is lower than that of
+/// `system-node-critical`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// The extra time that each group of pods gets during a node shutdown after its grace period. It is for killing the containers that still
 /// run and for unmounting volumes.

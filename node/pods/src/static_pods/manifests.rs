@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_manifest_keeps_its_last_valid_pod_even_across_a_restart() {
+    fn static_pod_is_kept_when_its_manifest_becomes_invalid_even_across_an_agent_restart() {
         let mut folder = Folder::new();
         assert_eq!(folder.after("a", "broken"), "a: no pod");
         assert_eq!(folder.after("a", "p 1"), "1");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_manifests_and_editor_backups_do_not_replace_a_pod() {
+    fn duplicate_manifests_and_editor_backups_do_not_replace_a_static_pod() {
         let mut folder = Folder::new();
         assert_eq!(folder.after("b.yaml", "p 1"), "1");
         for name in [".b.yaml.swp", "b.yaml~", "#b.yaml#", "b.yaml.bak"] {

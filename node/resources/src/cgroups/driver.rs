@@ -17,7 +17,7 @@ use super::{Cgroup, systemd};
 /// How long to wait for the agent's own containerd to replace a running containerd that uses a different cgroup driver.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(200);
-/// The directories below the agent's directory that have a folder for each pod. The second is that of the first release.
+/// The directories below the agent's directory that have a folder for each pod. The second one is the path that Xebec's first release used.
 const PODS_DIRS: [&str; 2] = ["kubelet/pods", "pods"];
 
 /// The cgroup driver. With `Cgroupfs`, the agent and the runtime create cgroups themselves. With `Systemd`, systemd creates them.
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn cgroup_driver_of_containerd_1_is_read_from_its_default_runtime() {
+    fn cgroup_driver_of_containerd_1_x_is_read_from_the_options_of_its_default_runtime() {
         let found = |default: &str| {
             let runtimes = json!({
                 "runc": {"options": {"SystemdCgroup": true}},

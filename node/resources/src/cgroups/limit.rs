@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_still_matches_after_the_kernel_or_systemd_rounds_it() {
+    fn cgroup_limit_counts_as_applied_even_if_the_kernel_or_systemd_has_rounded_it() {
         assert!(Limit::Memory(Some(1_000_000)).holds(false, parse("999424\n")));
         assert!(Limit::Memory(None).holds(false, parse("9223372036854771712\n")));
         assert!(!Limit::Memory(Some(1_000_000)).holds(true, parse("max\n")));

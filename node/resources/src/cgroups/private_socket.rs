@@ -1,7 +1,7 @@
-//! Method calls to systemd's manager over its private socket, which needs no D-Bus daemon.
+//! Makes D-Bus method calls to systemd's manager over its private socket, which needs no D-Bus daemon.
 //!
-//! zbus encodes and decodes them, but its `Connection` cannot be used here: systemd signs its messages with its well-known name, and
-//! zbus accepts only unique names.
+//! zbus encodes and decodes the messages, but its `Connection` cannot be used here: systemd gives its well-known name as the sender of its
+//! messages, and zbus accepts only unique names.
 
 use std::io;
 

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn explicitly_reserved_resource_gets_no_default_reservation() {
+    fn resource_listed_in_system_reserved_or_kube_reserved_gets_no_default_reservation() {
         let total = |config| Reservations::new(&config, machine(1024), true).total();
         let both = total(config(
             &[("memory", "10Mi"), ("cpu", "100m")],
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_system_cpus_replace_the_reserved_cpu_amount() {
+    fn reserved_system_cpus_option_overrides_the_cpu_amount_in_kube_reserved() {
         let mut config = config(&[], &[("cpu", "300m")]);
         config.reserved_system_cpus = vec![1];
         let found = Reservations::new(&config, machine(1024), false);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn excessive_reservation_error_names_the_resource_and_amount() {
+    fn error_for_reserving_all_of_the_nodes_memory_names_the_resource_and_amount() {
         let config = config(&[("memory", "1Mi")], &[("memory", "1Mi")]);
         let error = Reservations::new(&config, machine(2), false).check(machine(2));
         let text = error.expect_err("nothing is left").to_string();

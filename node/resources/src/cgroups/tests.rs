@@ -125,7 +125,7 @@ async fn a_pod_whose_cgroup_cannot_be_created_gets_no_sandbox() {
 }
 
 #[tokio::test]
-async fn cgroup_limits_that_others_raised_are_reset_and_limits_that_they_lowered_are_kept() {
+async fn externally_raised_cgroup_limits_are_reset_but_a_lowered_kubepods_limit_is_kept() {
     for node in Node::both() {
         let cgroups = &node.cgroups;
         let pod = pod("a", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));

@@ -81,7 +81,7 @@ impl Tree {
         text.trim().parse().ok()
     }
 
-    /// Returns the bytes of a cgroup's memory that the kernel can only free by killing.
+    /// Returns a cgroup's memory usage in bytes without reclaimable caches. The kernel can free this memory only by killing processes.
     pub(super) fn unreclaimable_memory(&self, path: &str) -> u64 {
         let cache: &[&str] = if self.unified {
             &["active_file", "inactive_file", "slab_reclaimable"]

@@ -71,7 +71,7 @@ fn cpus(manager: &CpuManager, uid: &str, container: &str) -> String {
 }
 
 #[test]
-fn whole_sockets_and_cores_are_assigned_first() {
+fn cpu_manager_assigns_whole_sockets_and_cores_first() {
     let (single, dual) = (machine(1, 4, 2), machine(2, 3, 2));
     for (topology, free, count, expected) in [
         (&single, "0-7", 1, Some("0")),
@@ -141,7 +141,7 @@ fn containers_reuse_the_cpus_of_init_containers_but_not_of_sidecars() {
 }
 
 #[test]
-fn policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus() {
+fn cpu_manager_policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus() {
     let directory = tempfile::tempdir().unwrap();
     let manager = manager(
         &policy(machine(1, 4, 2), "0-1", true, true),
@@ -157,7 +157,7 @@ fn policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus() {
 }
 
 #[test]
-fn unusable_checkpoint_only_causes_cpus_to_be_reassigned() {
+fn unusable_cpu_manager_checkpoint_only_causes_cpus_to_be_reassigned() {
     let directory = tempfile::tempdir().unwrap();
     let reserving = |cpus| {
         manager(

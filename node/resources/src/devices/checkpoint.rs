@@ -56,8 +56,8 @@ impl Checkpoint {
         write().map_err(CheckpointError)
     }
 
-    /// Saves the state and only logs a failure, for changes that the next start of the agent would make again. A full disk must not keep a
-    /// pod from ending.
+    /// Saves the device checkpoint, and only logs a failure, because a full disk must not keep a pod from ending. Use it for changes that
+    /// the agent would make again at its next start.
     pub(super) fn save_or_warn(&self, state: &impl Serialize) {
         if let Err(error) = self.save(state) {
             tracing::warn!(%error, "the checkpoint of devices is out of date");

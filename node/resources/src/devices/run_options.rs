@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn container_spec_overrides_plugins_and_the_first_plugin_overrides_later_ones() {
+    fn container_spec_overrides_device_plugin_settings_and_the_first_plugin_overrides_the_rest() {
         let mut options = response("a");
         options.merge(response("b"));
         let pair = |key: &str, value: &str| (key.to_string(), value.to_string());

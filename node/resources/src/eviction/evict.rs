@@ -26,7 +26,8 @@ pub(super) struct Eviction {
     pub(super) annotations: BTreeMap<String, String>,
     /// The grace period of the eviction, or `None` to use the pod's own termination grace period.
     pub(super) grace_period: Option<Duration>,
-    /// Whether the node, and not the pod, is the cause. A Job then need not count the eviction as a failure.
+    /// Whether the eviction is caused by a shortage on the node, and not by the pod exceeding its own limit. A Job then need not count the
+    /// eviction as a failure.
     pub(super) is_disruption: bool,
 }
 

@@ -76,7 +76,7 @@ fn pressure_condition_stays_true_for_the_transition_period_after_the_shortage_en
 }
 
 #[test]
-fn a_soft_threshold_must_be_met_for_all_of_its_grace_period() {
+fn soft_eviction_threshold_evicts_only_after_it_was_met_for_its_whole_grace_period() {
     let minute = Duration::from_secs(60);
     let node = Node::new(Pressure::Memory, false, |config| {
         config.eviction_soft = "memory.available<1%".parse().unwrap();
@@ -110,7 +110,7 @@ fn minimum_reclaim_applies_only_after_an_eviction_threshold_was_met() {
 }
 
 #[test]
-fn master_keeps_resources_free_for_the_store_even_without_eviction_thresholds() {
+fn master_evicts_pods_to_keep_disk_space_for_the_datastore_even_without_eviction_thresholds() {
     let node = |is_master| {
         Node::new(Pressure::Disk, is_master, |c| {
             c.eviction_hard = Thresholds::default()
@@ -137,7 +137,7 @@ proptest! {
     /// Checks that a memory leak is detected soon after the available memory falls below the eviction threshold. This must hold whenever
     /// the leak begins, and for any leak rate up to the maximum that the eviction manager assumes.
     #[test]
-    fn memory_leak_is_detected_soon_after_it_crosses_the_threshold(
+    fn memory_leak_is_detected_soon_after_it_crosses_the_eviction_threshold(
         free in 1200..50_000u64,
         begins in 0..30_000u64,
         rate in 50..1000u64,

@@ -1,5 +1,5 @@
-//! The running pods and containers of the node, from the runtime's lists: each pod name and each container once, and nothing that has
-//! ended.
+//! Lists the node's running pods and containers for the statistics. Each pod name and each container appears once, and those that have
+//! ended are left out.
 //!
 //! The runtime also lists dead containers and the sandboxes of former pods, which would cause duplicate metric series.
 
@@ -161,7 +161,7 @@ mod tests {
     /// Checks the list of running containers with a container that restarted, an init container that ended, and a former pod of the same
     /// name.
     #[test]
-    fn ended_containers_are_omitted_and_none_is_listed_twice() {
+    fn container_stats_omit_ended_containers_and_list_no_container_twice() {
         let known = ["uid-old", "uid-new", "uid-gone"].map(pod);
         let sandboxes = vec![
             sandbox("new", "web-0", 20, true),

@@ -302,7 +302,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn capabilities_are_read_from_the_effective_set() {
+    fn linux_capabilities_of_a_process_are_read_from_its_effective_set() {
         let status = "CapPrm:\t000001ffffffffff\nCapEff:\t000001fffeffffff\n";
         assert!(!has_capability(status, CAP_SYS_RESOURCE));
         assert!(has_capability(

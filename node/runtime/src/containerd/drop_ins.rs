@@ -1,6 +1,7 @@
-//! The operator's drop-in files, merged into containerd's configuration key by key (ADR 0077).
+//! Merges the operator's drop-in files into containerd's configuration, key by key (ADR 0077).
 //!
-//! containerd's own `imports` replace a plugin's whole section before version 2, and one wrong file keeps it from starting.
+//! containerd's own `imports` option is not used: before containerd 2, an imported file replaces a plugin's whole section, and one invalid
+//! file keeps containerd from starting.
 
 use std::path::{Path, PathBuf};
 
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_ins_of_config_versions_2_and_3_merge_into_existing_sections() {
+    fn containerd_drop_ins_of_config_versions_2_and_3_merge_into_existing_sections() {
         let second = r#"
             [plugins."io.containerd.grpc.v1.cri"]
             max_concurrent_downloads = 9
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_drop_in_error_gives_the_reason_without_quoting_values() {
+    fn error_for_an_invalid_containerd_drop_in_gives_the_reason_without_quoting_values() {
         let cri = format!("[plugins.\"{CRI_PLUGIN}\".containerd]\n");
         let cgroupfs = format!("{cri}runtimes.runc.options.SystemdCgroup = false");
         for (text, expected) in [

@@ -63,8 +63,8 @@ impl Fingerprint {
     }
 }
 
-/// Returns a text that changes whenever a program is replaced: its path, inode, size and modification time. Packages keep a file's old
-/// modification time, and an overwritten file keeps its inode, but one of these changes in any case.
+/// Returns a text that changes whenever a program is replaced: its path, inode, size and modification time. No single value is enough,
+/// because a package installs a file with an old modification time, and an overwritten file keeps its inode.
 fn identity(program: &Path) -> String {
     let file = std::fs::metadata(program).ok();
     let file = file.map(|file| (file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fingerprint_comparison_names_the_changed_parts() {
+    fn comparing_the_running_and_the_desired_containerd_setup_names_the_changed_parts() {
         let of = |a: &str, b: &str| Fingerprint::of_parts([("a", a.into()), ("b", b.into())]);
         for (running, changes) in [
             (of("1", "2"), ""),

@@ -505,7 +505,7 @@ fn containers_that_containerd_cannot_load_do_not_block_the_runtime() {
 }
 
 #[test]
-fn snapshotter_is_chosen_by_the_file_system() {
+fn containerd_snapshotter_is_chosen_according_to_the_file_system_type() {
     if let Some(reason) = missing(&["mount"]) {
         testbed_core::skip::because(reason);
         return;

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicate_removal_keeps_the_newest_container_of_each_name() {
+    fn only_the_newest_of_several_containerd_containers_with_the_same_name_is_kept() {
         let container = |(id, name, seconds): (&str, &str, i64)| {
             let value = format!(r#"{{"Version":"v1","Metadata":{{"Name":"{name}"}}}}"#).into();
             let record = (CRI_EXTENSIONS[0].to_owned(), Any { value });

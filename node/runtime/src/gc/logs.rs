@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_are_removed_only_if_they_are_old_their_pod_is_unknown_and_no_other_agent_runs() {
+    fn pod_logs_are_removed_only_if_they_are_old_their_pod_is_unknown_and_no_other_agent_runs() {
         let root = tempfile::tempdir().unwrap();
         let (pods, links) = (root.path().join("pods"), root.path().join("containers"));
         fs::create_dir(&links).unwrap();

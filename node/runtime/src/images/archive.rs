@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archive_holds_config_layer_and_manifest() {
+    fn pause_image_archive_holds_a_config_a_layer_and_a_manifest() {
         let program = program_for("aarch64").expect("known processor");
         let bytes = pause_archive("localhost/xebec/pause:1", &program).expect("in memory");
         let mut names = Vec::new();

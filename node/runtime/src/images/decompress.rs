@@ -1,4 +1,5 @@
-//! Reads an image archive in any compression that k3s imports. The first bytes decide which, whatever the file's name says.
+//! Decompresses an image archive in any compression format that k3s imports. The format is detected from the first bytes, and not from the
+//! file's name.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -60,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn archives_from_the_usual_compressors_are_decompressed() {
+    fn image_archives_compressed_with_gzip_bzip2_lz4_or_zstd_are_decompressed() {
         let plain = output_of("seq 60000");
         for program in [
             "cat",

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn only_damaged_archives_get_a_long_retry_backoff() {
+    fn failed_image_import_gets_a_long_retry_backoff_only_if_the_archive_is_damaged() {
         let mut backoffs = Backoffs::default();
         for (error, expected) in [
             ("unexpected EOF", [4, 8, 16, 32]),
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_with_archive_names_are_imported() {
+    fn only_files_with_archive_extensions_are_imported_as_images() {
         let taken = |name| is_archive(name);
         assert!(taken("a.tar") && taken("a.tar.gz") && taken("a.tgz"));
         assert!(!taken(".a.tar") && !taken("a.tar.part") && !taken("README"));

@@ -1,6 +1,7 @@
-//! Variables from a file in one of the pod's volumes (`fileKeyRef`, KEP-3721): lines of `NAME='value'`, as a shell reads them.
+//! Reads environment variables from a file in one of the pod's volumes (`fileKeyRef`, KEP-3721). The file has lines of `NAME='value'`, as a
+//! shell reads them.
 //!
-//! The pod writes that file, so it may be a symlink, a pipe or endless. No error reveals the file's content.
+//! The pod writes that file, so it may be a symlink, a pipe, or of unbounded size. No error reveals the file's content.
 //!
 //! Upstream: `pkg/kubelet/util/env`.
 

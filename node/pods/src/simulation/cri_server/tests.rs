@@ -28,7 +28,7 @@ async fn calls_to_a_runtime_that_hangs_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stalled_runtime_does_not_fail_a_probe() {
+async fn exec_probe_does_not_fail_while_the_container_runtime_is_stalled() {
     let end = Instant::now() + Duration::from_secs(60);
     let cri = serve(move |_, _| sleep_until(end).map(|()| Outcome::message(Vec::new())));
     assert_eq!(probe(&cri).await, (Code::Ok, 60));

@@ -116,8 +116,8 @@ impl Claims {
         self.0.values().find(is_it).map(|entry| &entry.claim)
     }
 
-    /// Returns an error if a device of `new` is still in use by a known claim. The cluster deallocates the claim of a force-deleted pod
-    /// while that pod still runs here.
+    /// Returns an error if a device of the claim `new` is still in use by a known claim. This can happen because the cluster deallocates
+    /// the claim of a force-deleted pod while that pod still runs on this node.
     pub(super) fn check(&self, new: &Claim) -> Result<(), ClaimError> {
         for Entry { claim: old, .. } in self.0.values() {
             let conflicts = |(id, is_exclusive): &(&String, &bool)| {

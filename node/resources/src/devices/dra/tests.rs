@@ -19,7 +19,7 @@ const DRIVER: &str = "gpu.example.com";
 struct Fake {
     calls: Arc<Mutex<Vec<String>>>,
     error: Arc<Mutex<String>>,
-    /// The name of a claim that the responses leave out.
+    /// The name of a ResourceClaim that the fake DRA driver leaves out of its responses.
     skipped: Arc<Mutex<String>>,
 }
 
@@ -133,7 +133,7 @@ async fn error(dra: &Dra, pod: &Pod) -> String {
 }
 
 #[tokio::test]
-async fn shared_claim_is_prepared_once_per_node_boot_and_unprepared_when_no_pod_uses_it() {
+async fn shared_dra_claim_is_prepared_once_per_node_boot_and_unprepared_when_no_pod_uses_it() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (pod("1", "shared"), pod("2", "shared"));
     let dra = agent(directory.path(), "boot");
@@ -188,7 +188,7 @@ async fn a_device_is_not_prepared_for_a_second_claim_until_the_first_is_unprepar
 }
 
 #[tokio::test]
-async fn pod_that_may_not_use_its_claim_holds_no_devices() {
+async fn pod_that_may_not_use_its_resource_claim_holds_no_devices() {
     let directory = tempfile::tempdir().unwrap();
     let dra = agent(directory.path(), "boot");
     let template = json!({"name": "gpu", "resourceClaimTemplateName": "t"});
@@ -217,7 +217,7 @@ async fn pod_that_may_not_use_its_claim_holds_no_devices() {
 }
 
 #[tokio::test]
-async fn claims_of_a_pod_are_prepared_in_one_call_and_only_failed_ones_are_retried() {
+async fn dra_claims_of_a_pod_are_prepared_in_one_call_and_only_failed_ones_are_retried() {
     let directory = tempfile::tempdir().unwrap();
     let dra = agent(directory.path(), "boot");
     let driver = plug(&dra, directory.path()).await;

@@ -230,7 +230,7 @@ async fn newest_device_plugin_is_used_and_its_resource_expires_after_all_plugins
 }
 
 #[tokio::test]
-async fn invalid_plugin_registration_is_rejected_with_the_reason() {
+async fn invalid_device_plugin_registration_is_rejected_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(directory.path(), "boot");
     let names = [

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_matching_repositories_are_rewritten() {
+    async fn registry_mirror_rewrite_rules_change_only_matching_repositories() {
         let rules = [("^vendor/(.*)", "copies/v/$1"), ("^library/", "")];
         let rules = rules
             .map(|(from, to)| (from.to_owned(), to.to_owned()))

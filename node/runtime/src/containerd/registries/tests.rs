@@ -76,7 +76,7 @@ configs:
 }
 
 #[test]
-fn registries_errors_are_reported_without_passwords() {
+fn errors_in_registries_yaml_are_reported_without_passwords() {
     for (text, expected) in [
         ("configs: {a: {auth: secret}}", "line 1"),
         ("configs:\n  a: {auth: {password: \"secret}}", "line 2"),
@@ -138,7 +138,7 @@ fn unknown_keys_in_registries_yaml_do_not_disable_the_other_settings() {
 }
 
 #[test]
-fn last_valid_registries_file_stays_in_effect() {
+fn last_valid_registries_yaml_stays_in_effect_while_the_file_is_invalid() {
     let directory = tempfile::tempdir().expect("a directory");
     let paths = Paths::new(directory.path()).expect("a short path");
     let file = directory.path().join("registries.yaml");

@@ -46,8 +46,9 @@ fn with_tokens(changes: Value) -> Value {
 const PLUGIN: &str =
     "cat >>\"$REQUESTS\"; [ -n \"$1\" ] || { echo denied >&2; exit 3; }; echo \"$1\"";
 
-/// Loads a test provider that gives `response`, with `changes` to its configuration. Its program is a link to the shell, because a script
-/// that was just written may still be open in another thread's child.
+/// Loads a test credential provider that gives `response`, with `changes` to its configuration. Its program is a link to the shell and not
+/// a script file, because a script that was just written may still be open in a process that another thread has forked, and could then not
+/// be executed.
 fn load_with(
     folder: &std::path::Path,
     response: &str,
@@ -71,7 +72,7 @@ fn response(key_type: &str, duration: Option<&str>) -> String {
 }
 
 #[tokio::test]
-async fn provider_responses_are_cached_by_their_key_type_and_duration() {
+async fn credential_provider_responses_are_cached_by_their_cache_key_type_and_duration() {
     for (key_type, duration, expected) in [
         ("Image", None, "a.example/x a.example/y b.example/x"),
         ("Registry", Some("5m"), "a.example/x b.example/x"),
@@ -105,7 +106,7 @@ async fn provider_responses_are_cached_by_their_key_type_and_duration() {
 }
 
 #[tokio::test]
-async fn provider_failures_are_reported_without_passwords() {
+async fn credential_provider_failures_are_reported_without_passwords() {
     for (response, expected) in [
         (String::new(), "exit status: 3: denied"),
         (response("secret", None), "valid cacheKeyType"),
@@ -129,7 +130,7 @@ async fn provider_failures_are_reported_without_passwords() {
 }
 
 #[test]
-fn invalid_provider_config_error_names_the_field() {
+fn error_for_an_invalid_credential_provider_config_names_the_field() {
     for (changes, expected) in [
         (json!({"name": "../sh"}), "providers[0].name"),
         (json!({"name": "ecr"}), "ecr is not an executable"),
@@ -166,7 +167,7 @@ const REQUIRED: &str = "requiredServiceAccountAnnotationKeys";
 const OPTIONAL: &str = "optionalServiceAccountAnnotationKeys";
 
 #[tokio::test]
-async fn providers_get_tokens_and_their_responses_are_cached_by_account_or_token() {
+async fn credential_providers_get_service_account_tokens_and_are_cached_per_account_or_token() {
     // The holders of the credentials that the pods get, and the tokens and annotations with which the provider runs.
     for (attributes, holders, runs) in [
         (json!({}), "a a b plain -", "p@aud r@aud s@aud"),
@@ -213,7 +214,7 @@ async fn providers_get_tokens_and_their_responses_are_cached_by_account_or_token
 }
 
 #[tokio::test]
-async fn provider_may_return_the_token_as_a_password_only_with_cache_type_token() {
+async fn credential_provider_may_return_its_token_as_a_password_only_with_cache_type_token() {
     for (cache_type, is_accepted) in [("Token", true), ("ServiceAccount", false)] {
         let folder = tempfile::tempdir().expect("a directory");
         let response = response("Global", None).replace("secret", "p@aud");
