@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flag_says_what_it_is_named_for() {
+    fn horizontal_pod_autoscaler_flags_set_the_matching_options_and_reject_invalid_values() {
         let told = |flag: &str| {
             let flag = format!("--horizontal-pod-autoscaler-{flag}");
             let flags = Flags::try_parse_from(["xebec", &flag]);

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flag_says_what_it_is_named_for() {
+    fn default_toleration_flags_set_the_not_ready_and_unreachable_seconds_separately() {
         let check = |flags: &[&str], expect: [u32; 2]| {
             let flags = Flags::parse_from([&["xebec"], flags].concat());
             let told = flags.node_loss.default_tolerations();

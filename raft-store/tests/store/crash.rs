@@ -317,7 +317,7 @@ fn run_child(test: &str, spec: &str) -> (Acknowledged, String) {
 }
 
 #[test]
-fn a_failed_sync_ends_the_process() {
+fn store_process_exits_when_a_disk_sync_fails() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     if let Ok(spec) = std::env::var(CHILD) {
         return runtime.block_on(child(&spec));
@@ -325,7 +325,7 @@ fn a_failed_sync_ends_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let spec = format!("sync:{}", path.display());
-    let (acknowledged, said) = run_child("a_failed_sync_ends_the_process", &spec);
+    let (acknowledged, said) = run_child("store_process_exits_when_a_disk_sync_fails", &spec);
     let expect = "writing the Raft log failed: Input/output error (os error 5); ending";
     assert!(said.contains(expect), "{said}");
     assert!(acknowledged.len() > 10);

@@ -50,7 +50,7 @@ fn spawn(dir: &std::path::Path) -> Child {
     command.args([
         "--exact",
         "--nocapture",
-        "kill::no_acknowledged_write_is_lost",
+        "kill::killed_store_loses_no_acknowledged_write",
     ]);
     command
         .env(CHILD, dir)
@@ -60,7 +60,7 @@ fn spawn(dir: &std::path::Path) -> Child {
 }
 
 #[test]
-fn no_acknowledged_write_is_lost() {
+fn killed_store_loses_no_acknowledged_write() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     if let Ok(dir) = std::env::var(CHILD) {
         return runtime.block_on(child(&dir));

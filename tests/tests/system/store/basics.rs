@@ -135,7 +135,7 @@ fn no_acknowledged_write_is_lost_when_the_store_is_killed() -> Result<()> {
 
 /// Checks that the revision stays the same when the newest revisions are deletes that are compacted away, and the process is then killed.
 #[test]
-fn compaction_and_kill_keep_the_revision() -> Result<()> {
+fn store_keeps_its_revision_after_deletes_are_compacted_and_the_process_is_killed() -> Result<()> {
     let mut store = Store::start()?;
     for key in ["a", "b"] {
         store.check(&format!("put {key} 1"), "", "OK\n")?;

@@ -151,7 +151,7 @@ fn service_with_session_affinity_gets_the_expected_nftables_rules() {
 }
 
 #[test]
-fn host_ports() {
+fn nftables_rules_forward_a_host_port_to_its_pod_with_and_without_a_host_ip() {
     let host_port = |host_ip: Option<&str>| HostPort {
         host_ip: host_ip.map(|ip| ip.parse().expect("address")),
         host_port: 8080,

@@ -15,7 +15,7 @@ use super::watching::WatchStream;
 const CALLS_MEANWHILE: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_of_a_connection_are_limited() -> Result<()> {
+async fn store_call_beyond_max_concurrent_streams_waits_for_a_free_stream() -> Result<()> {
     for program in [Program::Xebec, Program::Etcd34] {
         let store = StoreProcess::start(program, &["--max-concurrent-streams=2"])?;
         check(store.port()).await.with_context(|| program.name())?;
