@@ -1,8 +1,8 @@
-//! The audit log: one line of JSON (an `audit.k8s.io/v1` Event) for each stage of a request that the policy selects.
+//! The audit log: one line of JSON (an `audit.k8s.io/v1` Event) for each stage of a request that the audit policy selects.
 //!
-//! `policy` decides from what is known once the request is authenticated, `record` tracks one request, and `event` is the line. `log`
-//! writes lines, and `webhook` sends them. Requests never wait for the disk: lines go through a bounded queue, and those that do not fit
-//! are dropped and counted.
+//! The module `policy` decides how much of a request is recorded, based on what is known once the request is authenticated. `record` tracks
+//! one request, and `event` defines the content of a line. `log` writes the lines to a file, and `webhook` sends them to a webhook.
+//! Requests never wait for the disk: lines go through a bounded queue, and those that do not fit are dropped and counted.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/audit`.
 

@@ -1,11 +1,12 @@
-//! api-server: the Kubernetes API over a revisioned store.
+//! api-server: serves the Kubernetes API from a key-value store with revisions.
 //!
-//! One pipeline serves every kind: parse the URL, authenticate, authorize, wait for a seat, find the resource in the registry,
-//! run the verb. It knows the store only as the [`Store`] trait and neighbours in the process only as `api_client::Backend`.
+//! One request pipeline serves every kind. It parses the URL, authenticates, authorizes, waits for a flow control seat, finds the resource
+//! in the registry, and runs the verb's handler. The server reaches the datastore only through the [`Store`] trait. Other components in the
+//! process call the server through `api_client::Backend`.
 //!
 //! # Layers
 //!
-//! Lowest first. A module imports only those before it; the `tidy` test checks that.
+//! The modules are listed from the lowest layer to the highest. A module imports only those listed before it; the `tidy` test checks that.
 //!
 //! | Module | Contents |
 //! |---|---|

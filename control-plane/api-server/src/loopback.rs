@@ -132,8 +132,8 @@ impl Backend for Loopback {
     }
 }
 
-/// A watch of a watch cache, for callers in the same process. If the cache ends the watch, it starts again by itself and sends all objects
-/// once more.
+/// An in-process caller's watch of the objects in a watch cache. If the cache terminates the watch, the watch restarts automatically and
+/// sends all objects again.
 struct Feed {
     caches: Arc<Caches>,
     cache: Arc<KindCache>,

@@ -45,7 +45,7 @@ pub(crate) struct Destination {
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// Path and query.
     pub path: String,
-    /// The API path under which the client sees the target. Set only for proxy requests.
+    /// The API path prefix through which the client reaches the target server. It is set only for requests to a `proxy` subresource.
     pub proxy_prefix: Option<ProxyPrefix>,
 }
 

@@ -1,6 +1,6 @@
-//! The [`Store`](crate::Store) trait and what sits directly on it: encryption at rest, the watch cache, compaction.
+//! The [`Store`](crate::Store) trait, and the parts that use it directly: encryption at rest, the watch cache and compaction.
 //!
-//! Works on keys, revisions and JSON bytes. Knows nothing of HTTP, users or API versions.
+//! This module works on keys, revisions and JSON bytes. It does not depend on HTTP, users or API versions.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage`.
 

@@ -505,7 +505,7 @@ async fn invalid_requests_get_the_same_errors_as_from_upstream() {
 }
 
 #[tokio::test]
-async fn cache_serves_an_exact_list_at_a_revision_that_the_store_has_compacted() {
+async fn watch_cache_serves_a_list_at_an_exact_revision_that_the_store_has_already_compacted() {
     let server = start().await;
     let created = server.post(MAPS, &map("a", "1")).await.expect("create");
     server

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_check_blocked_on_a_webhook_releases_its_flow_control_seat() {
+    async fn authorization_check_that_waits_for_a_webhook_releases_its_flow_control_seat() {
         let pool = Arc::new(flow_control::WorkerSeats::new(1, 10));
         let seats = pool.enter().await.expect("the only seat");
         let other = tokio::spawn(async move { pool.enter().await.is_ok() });

@@ -1,6 +1,6 @@
-//! auth: who sent a request (authentication), and whether they may do it (authorization).
+//! auth: determines who sent a request (authentication), and whether that user may make it (authorization).
 //!
-//! It reads the watch caches through `api_client::ObjectReader`, and knows neither HTTP serving nor the store.
+//! This crate reads the watch caches through `api_client::ObjectReader`. It does not depend on the HTTP server or on the store.
 //!
 //! Upstream: `pkg/kubeapiserver/authenticator`, `pkg/kubeapiserver/authorizer`.
 

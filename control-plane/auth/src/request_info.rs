@@ -15,8 +15,8 @@ use http::Method;
 pub struct RequestInfo {
     /// The path, not decoded.
     pub path: String,
-    /// For resources one of get, list, watch, create, update, patch, delete, deletecollection, proxy; for paths the
-    /// lower-case HTTP method.
+    /// The request's verb. For a resource request it is one of `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` and
+    /// `deletecollection`, or empty for any other HTTP method. For a non-resource path it is the HTTP method in lower case.
     pub verb: &'static str,
     /// Whether the path is below `/api/VERSION` or `/apis/GROUP/VERSION`.
     pub is_resource: bool,
@@ -33,7 +33,8 @@ pub struct RequestInfo {
     /// The field selector of a list or watch, as it was sent: authorizers may allow only a part of a resource.
     pub field_selector: String,
     pub label_selector: String,
-    /// Whether the resource is below `/namespaces/NAMESPACE/`. A namespace itself is not, though `namespace` is its name.
+    /// Whether the path addresses a resource inside a namespace, below `/namespaces/NAMESPACE/`. It is false for a request to a Namespace
+    /// object itself, although the field `namespace` then holds that Namespace's name.
     pub in_namespace: bool,
     /// Whether the path names a single object. A name that appears only in a field selector does not count.
     pub is_named: bool,
@@ -44,7 +45,8 @@ pub struct RequestInfo {
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl RequestInfo {
-    /// Parses a request's method and path. Of the raw `query` string, only `watch` and a `metadata.name` field selector matter here.
+    /// Parses a request's method and path. Only the parameters `watch`, `fieldSelector` and `labelSelector` are read from the raw `query`
+    /// string.
     pub fn parse(method: &Method, path: &str, query: &str) -> Self {
         let mut info = Self {
             path: path.to_owned(),

@@ -136,8 +136,8 @@ impl<'s> Environment<'s> {
 }
 
 impl Type<'_> {
-    /// Returns the type that other expressions see for a policy variable of this type. Types that only a library or a schema knows become
-    /// `dyn`.
+    /// Returns the type that other expressions see for an admission policy's variable of this type. Primitive types, durations, timestamps,
+    /// lists and maps are preserved. All other types, such as those defined by a CEL library or a schema, become `dyn`.
     pub fn named_elsewhere(&self) -> Type<'static> {
         match self {
             Type::Null => Type::Null,

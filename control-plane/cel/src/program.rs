@@ -43,7 +43,7 @@ enum Node {
     Call(Box<CallNode>),
     /// A match against a constant pattern, which was compiled in advance.
     Match(Box<MatchNode>),
-    /// `or` and `orValue`, which do not evaluate the second operand if the first has a value.
+    /// A call of `or` or `orValue` on a CEL optional. The second operand is evaluated only if the first has no value.
     Otherwise {
         parts: Box<[Node; 2]>,
         unwrap: bool,

@@ -38,7 +38,8 @@ pub trait Schema: Send + Sync {
         None
     }
 
-    /// The fewest bytes that a value takes as JSON. Schemas that are asked often may cache the result.
+    /// Returns the minimum size in bytes of the JSON of a value of this schema. An implementation that is called often may cache the
+    /// result.
     fn smallest_size(&self) -> i64 {
         smallest_size(self)
     }

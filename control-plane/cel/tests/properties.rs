@@ -47,7 +47,7 @@ fn run(text: &str) {
 }
 
 #[test]
-fn no_input_text_causes_a_panic() {
+fn arbitrary_text_compiled_and_evaluated_as_cel_causes_no_panic() {
     let pieces = prop::sample::select(vec![
         "(", ")", "[", "]", "{", "}", ".", ",", "?", ":", "-", "!", "+", "*", "/", "%", "&&", "||",
         "==", "<", " in ", "a", "object", "has", "all", "map", "'x'", "\"", "b'\\xff'", "1", "1u",
@@ -144,7 +144,7 @@ fn expressions() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn random_expressions_finish_without_a_panic() {
+fn random_cel_expressions_finish_without_a_panic() {
     runner(4000)
         .run(&expressions(), |text| {
             run(&text);
@@ -178,7 +178,7 @@ fn expressions_with_runaway_size_or_depth_are_stopped_by_the_limits() {
 
 /// Extreme inputs must not overflow the arithmetic of costs, times and patterns, or the stack.
 #[test]
-fn extreme_values_are_accepted_or_rejected_without_overflow() {
+fn cel_expressions_with_extreme_numbers_or_patterns_cause_no_overflow() {
     let quotes = "\\\\Q\\\\E".repeat(16_000);
     let wide = "(?i)".to_owned() + &"[ -\u{10ffff}]".repeat(10_000);
     for text in [
@@ -199,7 +199,7 @@ fn extreme_values_are_accepted_or_rejected_without_overflow() {
 /// Tests the limit on the nesting depth of values, with an expression in which each step nests the value in more lists than the step
 /// before.
 #[test]
-fn deeply_nested_values_cause_no_panic_or_timeout() {
+fn deeply_nested_cel_values_cause_no_panic_or_timeout() {
     for hidden in ["", "dyn"] {
         let steps = (1..200).map(|step| {
             let (open, close) = ("[".repeat(step), "]".repeat(step));

@@ -152,7 +152,7 @@ fn check(rule: &str, expected: &str) {
 }
 
 #[test]
-fn values_have_the_types_that_their_schema_declares() {
+fn values_in_a_cel_rule_have_the_types_that_their_schema_declares() {
     check("self.spec.min < 2 && self.spec.share == 1.0", "Bool(true)");
     check("self.spec.since.getFullYear() == 2024", "Bool(true)");
     check(
@@ -175,7 +175,7 @@ fn values_have_the_types_that_their_schema_declares() {
 }
 
 #[test]
-fn errors_are_reported_with_their_position() {
+fn cel_compile_errors_are_reported_with_their_line_and_column() {
     check(
         "self.spec.min == 'a'",
         "ERROR: <input>:1:15: found no matching overload for '_==_' applied to '(int, string)'",
@@ -205,7 +205,7 @@ fn estimated_cost_of_a_cel_rule_depends_on_the_size_limits_in_the_schema() {
 }
 
 #[test]
-fn estimated_costs_match_upstream() {
+fn estimated_costs_of_cel_rules_match_upstream() {
     let schema = Node::new(serde_json::from_str(include_str!("costs.json")).expect("JSON"));
     let environment = Environment::for_rule(&schema, false).expect("an object has a type");
     let rows = include_str!("costs.txt").lines();
@@ -226,7 +226,7 @@ fn estimated_costs_match_upstream() {
 }
 
 #[test]
-fn cost_estimate_bounds_the_size_of_a_url_part_by_that_of_the_url() {
+fn cel_cost_estimate_assumes_that_a_part_of_a_url_is_no_longer_than_the_url() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let schema = Node::new(json!({"type": "string", "maxLength": 100}));
     let environment = Environment::for_rule(&schema, false).expect("a string has a type");
@@ -235,7 +235,7 @@ fn cost_estimate_bounds_the_size_of_a_url_part_by_that_of_the_url() {
 }
 
 #[test]
-fn a_mutation_result_converts_to_json() {
+fn object_built_by_a_cel_mutation_expression_converts_to_json() {
     let environment = Environment::new().with_patches();
     let checked = environment
         .check("Object{spec: Object.spec{replicas: 3, names: ['a']}}")
@@ -254,7 +254,7 @@ fn a_mutation_result_converts_to_json() {
 }
 
 #[test]
-fn a_set_is_not_equal_to_a_list_of_the_same_length_with_a_duplicate_item() {
+fn cel_list_of_type_set_does_not_equal_a_list_of_the_same_length_with_a_duplicate_item() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     check("self.spec.names == ['a', 'a']", "Bool(false)");
     check("self.spec.names == ['b', 'a']", "Bool(true)");

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_former_volume_supplies_the_node_and_reclaim_policy_of_a_deleted_claim() {
+    fn undoing_a_pvc_deletion_takes_the_node_and_reclaim_policy_from_the_pvcs_former_volume() {
         let check = |driver: &str, policy: &str, node: Option<&str>, expect: &str| {
             let volume = json!({"metadata": {}, "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": "u"},
                 "csi": {"driver": driver, "volumeHandle": "v"}, "nodeAffinity": {"required": {

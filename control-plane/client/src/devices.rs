@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_selects_the_devices_that_match_all_fields_of_its_selector() {
+    fn device_taint_rule_selects_the_devices_that_match_all_fields_of_its_selector() {
         let table = [
             (json!(null), false),
             (json!({}), true),

@@ -45,8 +45,8 @@ const PARSED_ON_DEMAND: [&str; 8] = [
     "ReplicaSet",
     "Secret",
 ];
-/// The size of each kind's LRU cache of parsed objects, in bytes of JSON. The cache holds between one and two times this much, plus the
-/// largest recent read.
+/// The size of each kind's LRU cache of parsed objects, measured in bytes of their JSON. The cache may hold up to twice this size, plus the
+/// objects of the largest recent read.
 const PARSED_BYTES_LIMIT: usize = 1 << 20;
 
 /// The key of an object: its namespace (empty for cluster-scoped kinds) and name.
@@ -128,7 +128,8 @@ impl<K> Change<K> {
 type Callback<K> = Arc<dyn Fn(&Change<K>) + Send + Sync>;
 type IndexFunction<K> = fn(&K) -> Vec<String>;
 
-/// The index functions and callbacks that run for each change. No change is applied while this is locked for writing.
+/// The index functions and callbacks that an informer runs for each change. The informer applies no change while the lock around this
+/// struct is held for writing.
 struct Handlers<K> {
     indexes: Vec<(&'static str, IndexFunction<K>)>,
     summarize: Option<fn(&K, &Entry) -> AnyArc>,
@@ -146,7 +147,8 @@ struct Shared<K> {
     panics: Arc<Panics>,
 }
 
-/// The local view of one resource. Lists are in the order of their keys. Cheap to clone.
+/// An informer: a local cache of one resource's objects, which a watch keeps current. It lists objects in the order of their keys. Cheap to
+/// clone.
 pub struct Informer<K>(Arc<Shared<K>>);
 
 impl<K> Clone for Informer<K> {
@@ -213,8 +215,8 @@ impl<K: Kind> Informer<K> {
         entries.into_iter().map(|entry| self.object(&entry))
     }
 
-    /// Returns the objects of a namespace that `matches` accepts. `matches` is called only for objects that have the rarest of the
-    /// `required` labels, and must itself check all of those labels.
+    /// Returns the objects of a namespace for which `matches` is true. `required` lists labels that every matching object has. It only
+    /// narrows the search: the candidates are the objects with the rarest of these labels, so `matches` must still check all of them.
     pub fn select(
         &self,
         namespace: &str,

@@ -1,10 +1,10 @@
-//! api-client: how the scheduler, the controllers and other parts inside the process use the API.
+//! api-client: the client through which the scheduler, the controllers and other components inside the process use the API.
 //!
-//! They are clients like any other: every call names its user and goes through the API server's whole pipeline (authorization, admission,
-//! validation), only without HTTP. This crate holds the boundary ([`Backend`]), typed calls over it ([`Client`]), shared informers
-//! ([`Informer`]), the work queue ([`WorkQueue`]) and the event recorder ([`EventRecorder`]). It also holds the pure rules that several of
-//! these parts must apply alike: [`storage`] (which volume matches which claim) and [`devices`] (which ResourceClaims a pod uses). It does
-//! not know the API server's code, the store, or any controller.
+//! These components are clients like any other: every call names its user and goes through the API server's whole pipeline (authorization,
+//! admission, validation), only without HTTP. This crate holds the interface to the API server ([`Backend`]), typed calls over it
+//! ([`Client`]), shared informers ([`Informer`]), the work queue ([`WorkQueue`]) and the event recorder ([`EventRecorder`]). It also holds
+//! the pure rules that several of these components must apply in the same way: [`storage`] (which volume matches which claim) and
+//! [`devices`] (which ResourceClaims a pod uses). It does not depend on the API server's code, the store, or any controller.
 //!
 //! Upstream: `staging/src/k8s.io/client-go`.
 

@@ -28,7 +28,7 @@ struct State<T> {
     delayed: BTreeMap<Timer, T>,
     /// The timer of each key in `delayed`. A key has only one timer at a time.
     timers: HashMap<T, Timer>,
-    /// The time at which a key was last taken, or was added to the empty queue.
+    /// The time at which the work queue last made progress: a worker took a key, or a key was added while the queue was empty.
     moved: Instant,
     failures: HashMap<T, u32>,
     sequence: u64,
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_is_queued_once_and_never_processed_concurrently() {
+    async fn work_queue_holds_a_key_only_once_and_never_hands_it_to_two_workers_at_once() {
         let queue = WorkQueue::new();
         queue.add("a");
         queue.add("a");

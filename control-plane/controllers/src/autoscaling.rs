@@ -288,8 +288,9 @@ impl Autoscaling {
         Ok(())
     }
 
-    /// Writes the target's number of replicas. The condition `ScaledToZero` is written first, because without it a target at zero counts
-    /// as paused by its owner: a conflict or a new leader between the two writes would leave it there for good.
+    /// Writes the target's number of replicas. Before it scales to zero, it writes the autoscaler's condition `ScaledToZero`, because
+    /// without that condition a target with zero replicas counts as paused by its owner. In the opposite order, a conflict or a leader
+    /// change between the two writes would leave the target at zero forever.
     async fn set_replicas(
         &self,
         target: &mut Target,

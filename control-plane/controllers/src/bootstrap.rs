@@ -63,7 +63,7 @@ mod tests {
     use k8s_openapi::ByteString;
 
     #[test]
-    fn a_token_with_an_unparsable_expiration_counts_as_expired() {
+    fn a_bootstrap_token_with_an_unparsable_expiration_counts_as_expired() {
         let now = Timestamp::from_second(1000).expect("a time");
         let check = |text: &str, expect| {
             let mut secret = Secret::default();

@@ -26,7 +26,8 @@ use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
 use due::{Due, SkipReason};
 
-/// The margin added to each wait, so that the scheduled time has certainly been reached.
+/// The margin that is added to the wait for a CronJob's next scheduled time, so that this time has certainly been reached when the wait
+/// ends.
 const SKEW: Duration = Duration::from_millis(100);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

@@ -1,8 +1,9 @@
-//! The garbage collector: deletes objects whose owners are gone, in the background or before their owner, or orphans them.
+//! The garbage collector. It deletes the dependents of a deleted owner, either in the background or before the owner is removed, or it
+//! orphans them.
 //!
-//! All deletable resources are watched (`monitor`), and `graph` records the ownership. The graph is enough to decide to keep an object.
-//! Deleting one requires proof that each owner is gone (`objects`), and the deletion is conditional on the UID and the owners on which it
-//! was decided.
+//! The module `monitor` watches all deletable resources, and `graph` records which object owns which. The graph alone is enough to decide
+//! that an object is kept. Before an object is deleted, the module `objects` confirms through the API that each of its owners is gone. The
+//! deletion then succeeds only if the object's UID and owners are still those on which the decision was based.
 //!
 //! Upstream: `pkg/controller/garbagecollector`.
 

@@ -1,8 +1,8 @@
-//! controllers: the loops that bring the cluster's state closer to what its objects ask for.
+//! controllers: the control loops that bring the cluster's state closer to what its objects specify.
 //!
-//! Each controller is one file (or folder) and one row in `table`. It takes no input but the state that the shared
-//! informers show, decides in a pure function, and writes through the API as its own identity. This crate knows neither
-//! the API server's code nor the store.
+//! Each controller has its own module, and a row in the module `table`. A controller's only input is the state that the shared informers
+//! show. It decides in a pure function, and writes through the API as its own user. This crate depends on neither the API server's code nor
+//! the store.
 //!
 //! Upstream: `cmd/kube-controller-manager`.
 

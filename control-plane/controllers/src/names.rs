@@ -185,7 +185,7 @@ impl fmt::Display for ControllerList {
 }
 
 impl ControllerList {
-    /// The list without the controller that gives nodes their pod addresses, even if the list names it.
+    /// Returns this list of controllers with `node-ipam-controller`, which assigns pod CIDRs to nodes, disabled even if the list names it.
     #[must_use]
     pub fn without_node_ipam(mut self) -> Self {
         self.0.insert(0, Choice::Without("node-ipam-controller"));

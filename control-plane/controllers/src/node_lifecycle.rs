@@ -191,8 +191,9 @@ fn evictions(node: &Node) -> &'static component_metrics::Counter {
 }
 
 impl NodeLifecycle {
-    /// Asks the API for a Lease renewal that a lagging informer has not shown yet. A newer status needs no such check, because the write of
-    /// `Unknown` would conflict with it.
+    /// Reads the node's Lease directly from the API, and returns whether it has a renewal that a lagging informer has not shown yet. A
+    /// heartbeat in the Node's status needs no such check, because the controller's write of the status `Unknown` would then fail with a
+    /// conflict.
     async fn has_renewed(&self, node: &str) -> Outcome<bool> {
         if features::is_switched_off(features::Gate::NodeControllerLeaseCircuitBreaker) {
             return Ok(false);

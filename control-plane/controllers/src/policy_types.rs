@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn number_of_type_checked_kinds_is_capped_only_if_a_single_rule_matches_too_many() {
+    fn admission_policy_type_checking_limits_the_kinds_only_if_a_single_rule_matches_too_many() {
         let rule = |resources: Vec<char>| json!({"apiGroups": ["g"], "apiVersions": ["v1"], "resources": resources});
         let separate = ('a'..='l').map(|resource| rule(vec![resource]));
         assert_eq!(checked_kinds(separate.collect()), "ABCDEFGHIJKL");

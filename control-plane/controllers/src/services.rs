@@ -166,7 +166,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn named_ports_are_found_by_name_and_protocol() {
+    fn named_target_port_of_a_service_resolves_to_the_pod_port_with_that_name_and_protocol() {
         let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "ports": [
             {"name": "dns", "containerPort": 53, "protocol": "UDP"}, {"name": "web", "containerPort": 8080}]}]}}))
         .expect("a pod");

@@ -1,8 +1,8 @@
 //! The taint eviction controller: deletes pods from nodes with NoExecute taints that they do not tolerate, or no longer tolerate.
 //!
-//! A pod's timer starts when the controller first sees the pod under such a taint. The deadline stays when one taint replaces another. A
-//! new leader continues from the taint's `timeAdded`, whereas upstream restarts the timer. A deadline that passed while the cluster was off
-//! evicts nothing before the nodes have had time to boot.
+//! A pod's eviction timer starts when the controller first sees the pod on a node with such a taint. The deadline does not change when one
+//! taint replaces another. A new leader counts from the taint's `timeAdded`, whereas upstream restarts the timer. If a deadline passed
+//! while the whole cluster was off, the eviction is postponed until the nodes have had time to boot.
 //!
 //! Upstream: `pkg/controller/tainteviction`.
 
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_eviction_timer_keeps_its_deadline() {
+    fn pod_keeps_its_taint_eviction_deadline_when_one_tolerated_taint_replaces_another() {
         let both = [("a", Some(40)), ("b", Some(40))];
         assert_eq!(check(&[("a", None)], &both, Some(5), -1000), Some(5));
         assert_eq!(check(&[("b", Some(0))], &both, Some(5), -1000), Some(5));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn toleration_seconds_count_from_time_added_only_during_the_handover_to_a_new_leader() {
+    fn taint_eviction_timer_starts_at_the_taints_time_added_only_shortly_after_a_leader_change() {
         let check = |age, started| check(&[("a", Some(age))], &[("a", Some(300))], None, started);
         assert_eq!(check(60, -1), Some(240));
         assert_eq!(check(5000, -1), Some(200), "from when the pod came");

@@ -105,7 +105,7 @@ mod tests {
     use super::next;
 
     #[test]
-    fn the_ttl_changes_only_when_the_node_count_leaves_the_range_of_the_current_ttl() {
+    fn node_ttl_annotation_changes_only_when_the_node_count_leaves_the_range_for_its_current_value() {
         for (from, nodes, expect) in [
             (0, 100, 0),
             (0, 101, 1),

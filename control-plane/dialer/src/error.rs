@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 const TIMED_OUT: &str = "i/o timeout";
 
-/// A failed dial. It has no `source`: [`cause`](crate::cause) reports the innermost error, which must name the address.
+/// The error for a connection that could not be opened. It deliberately has no `source`, because [`cause`](crate::cause) reports only the
+/// innermost error, and that message must include the address.
 #[derive(Debug, thiserror::Error)]
 #[error("dial tcp {address}: {reason}")]
 pub struct DialError {

@@ -50,8 +50,8 @@ impl ProxySettings {
         matcher.intercept(&url.parse().ok()?)
     }
 
-    /// Returns the proxy to use for `url`, which is the value of `HTTPS_PROXY` or `HTTP_PROXY`. Returns `None` if the connection is to be
-    /// made directly.
+    /// Returns the proxy through which `url` is reached: the value of `HTTPS_PROXY` or of `HTTP_PROXY`, depending on the URL's scheme.
+    /// Returns `None` if the connection is to be made directly.
     pub fn proxy_url(&self, url: &str) -> Option<&str> {
         let url: Uri = url.to_ascii_lowercase().parse().ok()?;
         let (proxy, port) = match url.scheme_str()? {

@@ -103,7 +103,7 @@ async fn request_waits_until_the_node_opens_a_tunnel() {
 }
 
 #[tokio::test]
-async fn ninth_tunnel_of_a_node_replaces_the_oldest() {
+async fn master_keeps_at_most_eight_tunnels_per_node_and_closes_the_oldest_for_a_new_one() {
     let dialer = dialer();
     open_tunnel_to_a_pod(&dialer, "a").await;
     let first = dialer.tunnels.newest("a").expect("a tunnel");
@@ -116,7 +116,7 @@ async fn ninth_tunnel_of_a_node_replaces_the_oldest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_tunnel_times_out() {
+async fn connection_through_a_node_tunnel_times_out_if_the_node_never_opens_one() {
     let address = "192.0.2.7:80".parse().expect("an address");
     match dialer().tunnels.connect("a", address).await {
         Err(error @ TunnelError::NoTunnel { .. }) => {

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reservation_may_take_at_most_half_of_the_budget_that_other_holders_left_free() {
+    fn one_holder_may_reserve_at_most_half_of_what_the_others_left_of_a_shared_budget() {
         let budget = Budget::new(64);
         let mut all = [1, 2, 3].map(|holder| budget.reservation(holder));
         for (reservation, most) in all.iter_mut().zip([32, 16, 8]) {

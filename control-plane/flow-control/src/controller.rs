@@ -100,8 +100,8 @@ pub struct Classification {
 }
 
 impl Classification {
-    /// Sets the response headers that identify the FlowSchema and the priority level. They carry UIDs, because not every client may know
-    /// the names.
+    /// Sets the response headers that identify the request's FlowSchema and priority level. They carry UIDs, because not every client is
+    /// permitted to see the names of those objects.
     pub fn set_headers(&self, headers: &mut HeaderMap) {
         for (name, uid) in UID_HEADERS.iter().zip(&self.uids) {
             if let Some(uid) = uid {

@@ -79,7 +79,7 @@ mod tests {
     use crate::WorkerSeats;
 
     #[tokio::test]
-    async fn other_requests_run_while_a_request_has_released_its_seats() {
+    async fn other_requests_run_while_a_request_has_released_its_flow_control_seats() {
         let pool = WorkerSeats::new(1, 10);
         let seats = pool.enter().await.expect("the only seat");
         assert!(pool.enter().now_or_never().is_none(), "it is taken");
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn releasing_seats_is_a_no_op_for_a_task_that_holds_none() {
+    async fn releasing_flow_control_seats_is_a_no_op_for_a_task_that_holds_none() {
         release_while(tokio::task::yield_now()).await;
         assert!(!holds_seats());
     }

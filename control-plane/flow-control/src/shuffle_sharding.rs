@@ -1,4 +1,5 @@
-//! Deals each flow a hand of queues, so that two flows rarely share all of theirs.
+//! Shuffle sharding: assigns each flow of requests a small subset of a priority level's queues, called its hand, so that two flows rarely
+//! share all of their queues.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/shufflesharding`.
 

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_limit_applies_to_each_user_separately() {
+    fn limit_on_open_streaming_requests_applies_to_each_user_separately() {
         let streams = Streams::default();
         let seats = (0..SESSIONS_PER_USER).map(|_| streams.enter("a", false).unwrap());
         let seats: Vec<_> = seats.collect();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_affected_by_a_write_are_those_of_its_namespace_and_those_of_all_namespaces() {
+    fn flow_control_counts_same_namespace_and_cluster_wide_watches_as_affected_by_a_write() {
         let streams = Streams::default();
         let pods = |namespace| RequestDigest {
             resource: "pods",

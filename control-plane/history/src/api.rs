@@ -47,7 +47,7 @@ pub struct Query {
     pub objects: Vec<ObjectFilter>,
     /// Restricts the query to the changes with these IDs.
     pub changes: Vec<u64>,
-    /// Only changes that this user made, also while impersonating another.
+    /// If set, only the changes that this user made are selected, including those made while impersonating another user.
     pub user: Option<String>,
     pub since: Option<Timestamp>,
     /// If set, only changes with an ID lower than this one are listed.
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_round_trips_through_its_url() {
+    fn history_api_query_round_trips_through_its_url() {
         let mut query = Query {
             objects: vec![ObjectFilter::parse("deploy/a&b=c+d ü")],
             changes: vec![1, 5],

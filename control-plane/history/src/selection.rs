@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn selection_matches_objects_by_name_but_not_in_an_earlier_namespace_of_the_same_name() {
+    fn history_query_matches_objects_by_name_but_not_those_of_a_deleted_namespace_of_the_same_name() {
         let entries = [
             entry("secrets", "shop", "a", "now"),
             entry("secrets", "shop", "b", "now"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn user_filter_also_matches_the_impersonating_user_unless_a_helm_account_is_impersonated() {
+    fn history_user_filter_matches_the_impersonator_too_except_for_helm_service_accounts() {
         let mut selection = selection("", &[]);
         selection.query.user = Some("admin".to_owned());
         for (user, impersonator, expected) in [
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn since_filter_includes_changes_at_that_time_and_before_filter_excludes_that_change_id() {
+    fn history_filter_since_is_inclusive_and_history_filter_before_is_exclusive() {
         let mut selection = selection("", &[]);
         selection.query.since = Some(Timestamp::from_second(100).unwrap());
         selection.query.before = Some(7);

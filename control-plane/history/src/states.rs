@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn states_before_and_after_a_change_round_trip(old in "[ab]{0,90}", new in "[ab]{0,90}", end in ".{0,200}", cut in 0..400_usize) {
+        fn journal_encoding_of_an_object_before_and_after_a_change_round_trips(old in "[ab]{0,90}", new in "[ab]{0,90}", end in ".{0,200}", cut in 0..400_usize) {
             let (before, after) = (json!({"a": old, "z": end}), json!({"a": new, "z": end}));
             let value = encode(Action::Update, Some(before.to_string().as_bytes()), Some(after.to_string().as_bytes()));
             let states = States::decode(&value).unwrap();

@@ -325,8 +325,8 @@ impl<'a> Undo<'a> {
         is_partial && !transient && !fatal
     }
 
-    /// Performs the write that undoes the changes of one target object. It decides again what to write, because the plan holds no objects,
-    /// and earlier stages of the undo have changed the cluster.
+    /// Performs the write that undoes the changes of one target object. What to write is decided again at this point, because the undo's
+    /// plan does not keep the objects' content, and because earlier stages of the undo have changed the cluster.
     async fn write(&self, target: &Target) -> Result<(), Status> {
         let decision = self.decide(target).await?;
         decision

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_entry_of_the_columns_table_names_a_known_kind() {
+    fn every_kind_that_has_table_columns_for_kubectl_get_is_a_known_kind() {
         let kinds = KindTable::all();
         for (group, kind, _) in TABLE {
             assert!(

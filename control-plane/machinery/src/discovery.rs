@@ -1,7 +1,7 @@
-//! Discovery: the documents at `/api`, `/apis` and below that show a client what is served.
+//! Builds the discovery documents at `/api`, `/apis` and below, which tell a client which resources are served.
 //!
-//! Everything comes from the table of kinds. Documents are small and change only when the table does, so they are made
-//! whole and may be kept by the caller. Follows upstream's legacy discovery and aggregated discovery (KEP-3352).
+//! All content comes from the table of kinds. The documents are small and change only when that table does, so each is built in one piece,
+//! and the caller may cache it. The formats are upstream's legacy discovery and aggregated discovery (KEP-3352).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 

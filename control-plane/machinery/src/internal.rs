@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_form_of_a_pod_has_its_host_namespaces_in_the_security_context() {
+    fn pod_spec_formatted_as_upstreams_internal_go_type_has_host_network_in_its_security_context() {
         let spec = json!({"hostNetwork": true, "shareProcessNamespace": false});
         let shown = as_internal("core.PodSpec", &spec);
         let context = &shown["SecurityContext"];
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_diff_shows_context_lines_around_a_change() {
+    fn diff_in_a_validation_error_shows_context_lines_around_the_change() {
         let source = |server: &str| json!({"nfs": {"server": server, "path": "/export"}});
         let diff = internal_diff(
             "core.PersistentVolumeSource",

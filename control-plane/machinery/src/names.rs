@@ -1,7 +1,7 @@
-//! What names, labels and keys may look like, with upstream's messages when they do not.
+//! Validates names, labels and keys, with the same error messages as upstream.
 //!
-//! Each check returns the list of messages (empty when all is well); the caller adds the field. The checks read bytes and
-//! use no regular expressions, since every write passes through them. The patterns appear only in the messages.
+//! Each check returns a list of messages, which is empty for a valid value. The caller adds the field's path. The checks read bytes and use
+//! no regular expressions, because every write passes through them. Regular expressions appear only in the text of the messages.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation`.
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn well_formed_names_pass() {
+    fn well_formed_dns_names_label_keys_and_label_values_pass_validation() {
         check(dns_label_errors("my-name"), &[]);
         check(dns_subdomain_errors("a.b-c.9"), &[]);
         check(dns_1035_label_errors("abc-1"), &[]);

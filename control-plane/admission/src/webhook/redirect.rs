@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn redirect_targets_resolve_as_in_the_go_client() {
+    fn webhook_redirect_locations_are_resolved_as_in_the_go_http_client() {
         let host = &Location::Host("h".into(), 443);
         check(
             host,

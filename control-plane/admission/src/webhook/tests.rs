@@ -65,7 +65,7 @@ async fn webhook_server_must_present_a_certificate_signed_by_its_configured_ca_b
 }
 
 #[tokio::test]
-async fn service_reference_resolves_to_a_ready_endpoint() {
+async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
     let dialer = Arc::new(Dialer::new(objects.clone()));
@@ -108,7 +108,7 @@ async fn service_reference_resolves_to_a_ready_endpoint() {
 }
 
 #[tokio::test]
-async fn sequential_calls_are_spread_over_the_endpoints_of_a_service() {
+async fn sequential_webhook_calls_are_spread_over_the_endpoints_of_the_service() {
     features::set(features::current().with(features::Gate::WebhookRoundTripLoadBalancing, true));
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
@@ -146,7 +146,7 @@ async fn sequential_calls_are_spread_over_the_endpoints_of_a_service() {
 }
 
 #[tokio::test]
-async fn redirects_resend_the_review_and_are_limited_in_number() {
+async fn webhook_redirects_resend_the_admission_review_and_are_limited_in_number() {
     let (server, other) = (
         HookServer::start(|_| allowed()).await,
         HookServer::start(|_| allowed()).await,

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_could_reach_something_other_than_what_was_authorized_are_not_proxied() {
+    fn paths_that_could_escape_the_authorized_object_are_not_proxied_to_an_aggregated_server() {
         let check = |rest: &str, expect: bool| {
             let path = format!("/apis/a.io/v1/{rest}");
             let info = RequestInfo::parse(&Method::GET, &path, "");

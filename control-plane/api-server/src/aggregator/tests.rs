@@ -262,7 +262,8 @@ async fn no_response_ends_a_watch(cluster: &Cluster) {
     }
 }
 
-/// Waits until the node metrics response has `field`. This server's response has `kind`, and the aggregated server's has `path`.
+/// Waits until the response to a list of node metrics has the top-level `field`. The field shows which server has responded: the API
+/// server's own response has `kind`, and that of the test's aggregated server has `path`.
 async fn until_metrics_have(cluster: &Cluster, field: &str) {
     const METRICS: &str = "/apis/metrics.k8s.io/v1beta1/nodes";
     let received = async {

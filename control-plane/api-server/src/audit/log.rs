@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_log_files_are_rotated_and_the_oldest_are_deleted() {
+    fn full_audit_log_files_are_rotated_and_the_oldest_are_deleted() {
         let directory = tempfile::tempdir().expect("directory");
         let config = AuditConfig {
             policy_file: None,
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn rotated_log_files_are_named_as_upstream_does() {
+    fn rotated_audit_log_files_have_the_same_name_format_as_upstream() {
         let time: Timestamp = "2026-01-02T03:04:05.678Z".parse().expect("a time");
         assert_eq!(
             backup_name(Path::new("/a/audit.log"), time),
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_log_file_is_complete_and_counts_as_a_backup() {
+    fn gzipped_audit_log_file_keeps_its_content_and_is_listed_among_the_rotated_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("audit.log");
         let backup = backup_name(&path, Timestamp::now());

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_policy_is_rejected_with_the_reason() {
+    fn an_invalid_audit_policy_is_rejected_with_the_reason() {
         let check = |rules: &str, expect: &str| {
             let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: {rules}\n");
             let error = Policy::parse(&text).expect_err(rules).to_string();

@@ -45,8 +45,8 @@ pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the initial endpoints of the `kubernetes` Service, which point to this API server. The leader adds later servers and makes later
-/// changes.
+/// Returns the initial endpoints of the `kubernetes` Service, which point to this API server. Afterwards the leader keeps the endpoints up
+/// to date, and adds the API servers that join later.
 fn own_endpoints(core: &Core) -> Vec<(&'static str, Value)> {
     let address = core.settings.advertise_address;
     if address.ip().is_loopback() || address.ip().is_unspecified() {

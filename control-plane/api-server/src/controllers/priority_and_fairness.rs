@@ -1,4 +1,5 @@
-//! Hands FlowSchemas and priority levels to flow control, writes the schemas' status, and restores the default objects.
+//! The controller for API Priority and Fairness. It configures flow control from the FlowSchemas and PriorityLevelConfigurations, writes
+//! the status of the FlowSchemas, and restores the default objects of both kinds.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/apf_controller.go`, `pkg/registry/flowcontrol/rest`.
 
@@ -51,7 +52,8 @@ impl Controller {
         }
     }
 
-    /// Restores the default objects, writes the schemas' status and configures flow control once, before the first client is served.
+    /// Restores the default FlowSchemas and priority levels, writes the status of the FlowSchemas, and configures flow control. It runs
+    /// once, before the first client is served.
     pub async fn start(&self) {
         let writes = async {
             self.restore_defaults().await;

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn body_is_buffered_only_up_to_the_limit_and_stays_complete_either_way() {
+    async fn chunked_response_body_is_buffered_only_if_it_fits_the_limit_and_loses_no_bytes() {
         for (limit, in_one_piece) in [(5, false), (6, true)] {
             let pieces = ["ab", "cd", "ef"].map(|piece| Ok(Bytes::from(piece)));
             let body = ResponseBody::Pieces(Box::new(pieces.into_iter())).gathered(limit);

@@ -230,7 +230,8 @@ pub(crate) fn check_repeated_keys(
     }
 }
 
-/// Rejects a custom resource that states no `kind`, or not the `apiVersion` of the URL. Only built-in kinds take them from the URL.
+/// Rejects a custom resource that has no `kind`, or whose `apiVersion` differs from the one in the URL. Only built-in kinds may omit these
+/// two fields and get them from the URL.
 fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> Result<(), Status> {
     let found = Expected {
         api_version: value.api_version(),
@@ -352,7 +353,7 @@ mod tests {
     };
 
     #[test]
-    fn body_of_another_kind_is_rejected_with_the_upstream_message() {
+    fn request_body_of_an_unexpected_kind_is_rejected_with_the_upstream_message() {
         for (mut object, expected) in [
             (json!({}), None),
             (json!({"apiVersion": "v1", "kind": "Pod"}), None),
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_a_body_without_a_readable_kind_quotes_its_start() {
+    fn error_for_a_request_body_without_a_readable_kind_quotes_the_start_of_the_body() {
         let body = br#"{"apiVersion": 5, "kind": "Job", "metadata": {}}"#;
         let refused = parse("application/json", body, &POD).expect_err("no version");
         assert_eq!(

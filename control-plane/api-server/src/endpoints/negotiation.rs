@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn first_supported_form_in_the_accept_header_wins() {
+    fn first_supported_media_type_in_the_accept_header_wins() {
         check("application/json", true, Ok((Format::Json, Shape::Object)));
         check("application/yaml", false, Ok((Format::Yaml, Shape::Object)));
         check(
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_without_a_table_falls_back_to_the_next_accepted_form() {
+    fn table_request_for_a_kind_without_tables_falls_back_to_the_next_accepted_media_type() {
         const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
         let offered = Offered {
             table: false,

@@ -55,7 +55,8 @@ pub(crate) struct Query {
     pub ignores_read_errors: bool,
 }
 
-/// Returns whether to indent JSON: according to the `pretty` parameter, or else if the client is a program that shows JSON to people.
+/// Returns whether JSON responses are indented. The `pretty` parameter in the query string `raw` decides. Without that parameter, JSON is
+/// indented if the User-Agent is curl, Wget or a browser.
 pub(crate) fn is_pretty(raw: &str, headers: &HeaderMap) -> bool {
     const AGENTS: [&[u8]; 3] = [b"curl", b"Wget", b"Mozilla/5.0"];
     if raw.contains("pretty")
@@ -82,7 +83,8 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<Option<T>, Status> {
 }
 
 impl Query {
-    /// Returns the most objects that a list returns, or 0 for all. As upstream's cache does, a list at `resourceVersion=0` ignores `limit`.
+    /// Returns the maximum number of objects in one page of a list, or 0 for no limit. As in upstream's watch cache, a list at
+    /// `resourceVersion=0` ignores `limit`.
     pub(crate) fn page_limit(&self) -> usize {
         if self.resource_version == "0" && self.continue_token.is_empty() {
             0

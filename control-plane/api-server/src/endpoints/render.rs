@@ -27,7 +27,8 @@ use crate::storage::codec;
 use list::ListPieces;
 use serializer::Serializer;
 
-/// The size below which a list's objects are converted to another form at once. A larger list is converted as the client reads.
+/// The total size in bytes below which all objects of a list are rendered in the requested format at once. A larger list is rendered chunk
+/// by chunk as the client reads.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// Decodes a stored object into the input for one Table row, which holds the object both in its stored version and in the served version.

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn many_or_long_warnings_are_shortened() {
+    fn warning_headers_are_truncated_when_their_total_length_exceeds_the_limit() {
         check(&[], &[]);
         check(&[3000, 1096], &[3000, 1096]);
         check(&[3000, 1097], &[256, 256]);

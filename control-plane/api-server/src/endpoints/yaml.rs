@@ -120,7 +120,8 @@ pub(crate) fn write(value: &Value) -> Result<String, serde_saphyr::ser::Error> {
     serde_saphyr::to_string(value)
 }
 
-/// Builds a value as `serde_json` does, and subtracts the size of each string from the remaining budget.
+/// A deserializer visitor that builds a JSON value as `serde_json` does, but limits the total size of the strings. The cell holds the
+/// number of bytes that are still allowed.
 #[derive(Clone, Copy)]
 struct Builder<'a>(&'a Cell<usize>);
 
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn last_duplicate_key_wins_and_each_duplicate_is_reported() {
+    fn last_duplicate_yaml_key_wins_and_each_duplicate_is_reported() {
         let text =
             "a: 1\na: 2\nb:\n- c: x\n  d: &d {e: 1}\n  c: z\nf:\n  <<: *d\n  e: 2\na:\n  g: 3\n";
         let (value, repeated) = parse(text.as_bytes()).expect("valid");
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_objects_are_the_same_in_yaml_and_json() {
+    fn upstream_yaml_fixtures_parse_to_the_same_objects_as_their_json_counterparts() {
         for version in features::KubernetesVersion::SUPPORTED {
             let Some(folder) = testbed_core::skip::golden_objects(version.minor()) else {
                 continue;

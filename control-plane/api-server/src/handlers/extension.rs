@@ -52,7 +52,7 @@ pub struct ExtensionRequest<'a> {
     pub body: Bytes,
 }
 
-/// A write of one object, just before its transaction.
+/// Describes the write of one object to an API server extension, just before the write's transaction is committed.
 pub struct Write<'a> {
     pub user: &'a UserInfo,
     pub origin: &'a Origin,
@@ -77,7 +77,8 @@ pub trait Host: Send + Sync + 'static {
 
     fn reader(&self) -> &dyn ObjectReader;
 
-    /// Returns a served kind that passes `test`. The core group takes precedence over other built-in kinds, and those over custom ones.
+    /// Returns the first served kind for which `test` is true. The core group is searched first, then the other built-in kinds, and then
+    /// the custom resources.
     fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>>;
 
     /// Returns all served kinds: first those of the core group, then the other built-in kinds, and then custom ones. This is the order in

@@ -15,7 +15,7 @@ pub struct Settings {
     pub inflight: InflightLimits,
     /// The longest time that a request may take, unless it is a stream.
     pub request_timeout: Duration,
-    /// `host:port` under which clients reach this server, for `/api`.
+    /// The address at which clients reach this API server. The discovery document at `/api` reports it.
     pub advertise_address: SocketAddr,
     /// The Service range of the primary IP family, as network and prefix length.
     pub service_cidr: (IpAddr, u8),

@@ -1,5 +1,5 @@
-//! The handlers of subresources. Each has one file and one row in a table. Subresources that only return their object and update a part of
-//! it are instead listed in `subresources.rs` of the crate `validation`.
+//! The handlers of subresources. Each handler has its own submodule, and a row in this module's routing table. Subresources that only
+//! return their object and update a part of it are instead listed in `subresources.rs` of the crate `validation`.
 //!
 //! Upstream: `pkg/registry/core/pod/rest`.
 

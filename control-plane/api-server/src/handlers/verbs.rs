@@ -1,4 +1,4 @@
-//! The verbs of the API: one file each, the same for every kind.
+//! The handlers of the API verbs, such as create, list and watch. Each verb has its own submodule, and the same handler serves every kind.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers`.
 

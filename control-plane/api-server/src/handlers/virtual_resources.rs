@@ -107,8 +107,8 @@ pub(crate) fn typed(
     Ok(found)
 }
 
-/// Serves the deprecated ComponentStatus API from this master's health checks. Without a quorum there is no leader, so all three components
-/// are then unhealthy.
+/// Serves the deprecated ComponentStatus API from this master's health checks. Without a quorum there is no leader, so etcd, the scheduler
+/// and the controller manager are then all reported as unhealthy.
 fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     cx.warn("v1 ComponentStatus is deprecated in v1.19+");
     let problems = core.health.problems();

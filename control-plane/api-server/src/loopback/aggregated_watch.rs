@@ -1,6 +1,6 @@
-//! Watches a resource of an aggregated API server for in-process callers, as they watch this server's own resources: it lists, watches from
-//! there, and lists again when the watch cannot resume. Each object is subject to the limits of a request, and is passed on without its
-//! `null`s.
+//! Lets in-process callers watch a resource of an aggregated API server in the same way as this server's own resources. It lists the
+//! objects, watches from the list's resourceVersion, and lists again when the watch cannot resume. Each object must stay within the same
+//! limits as a request body, and its `null` fields are removed before it is passed on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_pages_are_accumulated_within_the_size_limits() {
+    fn list_pages_from_an_aggregated_api_are_accumulated_only_within_the_size_limits() {
         let mut listed = Listed::default();
         let huge = format!(r#"{{"x": [{}0]}}"#, "0,".repeat(500_000));
         let page = format!(

@@ -20,8 +20,8 @@ pub(super) struct Classified {
 }
 
 impl Core {
-    /// Classifies a request for flow control. Returns `None` for `exec`, logs and similar requests, and for a call made by another request,
-    /// which runs on that request's seats.
+    /// Classifies a request for flow control. Returns `None` if the request needs no seats of its own. That is the case for `exec`, logs
+    /// and similar streams, and for an in-process call that is made while handling another request, which already holds seats.
     pub(super) fn classify(
         &self,
         user: &UserInfo,

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn caller_credentials_are_not_forwarded() {
+    fn proxy_does_not_forward_the_credentials_of_the_caller() {
         let token = "base64url.bearer.authorization.k8s.io.YWJj";
         let offered = format!("v4.channel.k8s.io, {token}");
         let client = headers(&[
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_are_rewritten_to_the_proxy_path() {
+    fn redirects_from_a_proxied_server_get_the_path_prefix_of_the_proxy_subresource() {
         let proxy_prefix = ProxyPrefix {
             prefix: "/api/v1/namespaces/a/pods/p/proxy".into(),
             path: "/api/v1/namespaces/a/pods/p/proxy/".into(),

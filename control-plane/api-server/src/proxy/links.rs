@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlong_unterminated_tag_is_passed_through() {
+    fn html_link_rewriter_passes_an_overlong_unterminated_tag_through_unchanged() {
         let mut page = Page::new(|_: &str| None);
         let long = format!("<a href=\"{}", "x".repeat(MAX_TAG_BYTES));
         assert_eq!(page.push(long.as_bytes()), long.as_bytes());

@@ -1,7 +1,8 @@
 //! Converts between the served versions of a kind and its storage version.
 //!
-//! Two built-in kinds have more than one version: events (both groups share one storage) and autoscaling. A table row names the functions
-//! for both directions. For a custom resource only `apiVersion` changes, and fields that the other version lacks are pruned.
+//! Two built-in kinds have more than one version: Events, whose two API groups share one storage, and HorizontalPodAutoscalers. A table in
+//! this module lists their conversion functions for both directions. For a custom resource without a conversion webhook, only `apiVersion`
+//! changes, and fields that the other version lacks are pruned.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/conversion`.
 

@@ -273,7 +273,8 @@ fn metadata_errors(
     errors
 }
 
-/// Returns whether finalizers without a domain must be standard Kubernetes finalizers. Kinds that extend the API allow any name.
+/// Returns whether this resource's finalizers must be standard Kubernetes finalizers unless they have a domain prefix. Custom resources and
+/// the kinds that extend the API, such as CRDs, APIServices and webhook configurations, allow any finalizer name.
 fn has_known_finalizers(resource: &Resource) -> bool {
     const EXTENDING: [&str; 3] = [
         "admissionregistration.k8s.io",

@@ -37,7 +37,7 @@ pub(crate) struct Resource {
     pub types: Types,
     /// The type in the storage version, on which the kind's strategy works. `None` for custom resources.
     pub stored_type: Option<TypeId>,
-    /// The fields of the stored type whose features are off.
+    /// The fields of the stored type whose feature gates are disabled.
     pub disabled_fields: DisabledFields,
     pub stale_fields: StaleFields,
     /// The state of the CRD, if this is a custom resource.

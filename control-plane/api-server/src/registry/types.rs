@@ -29,7 +29,8 @@ pub(crate) enum Types {
     Custom(Arc<Version>),
 }
 
-/// The identity of a writer for field ownership: a [`FieldManager`] without the type.
+/// The options of a [`FieldManager`] that do not depend on the object's type: who writes, in which API version, through which subresource,
+/// and when.
 pub(crate) struct ManagerOptions<'a> {
     pub api_version: &'a str,
     pub manager: &'a str,

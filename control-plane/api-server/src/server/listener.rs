@@ -62,7 +62,7 @@ const HELD_BYTES: usize = 48 << 10;
 /// The maximum size of an HTTP/1 connection's buffers, which also limits the size of a request's headers.
 const CONNECTION_BUFFER_BYTES: usize = 256 << 10;
 
-/// Serves connections until `stop`; running ones are then shut down gracefully.
+/// Accepts and serves connections until `stop` is cancelled. The connections that are still open are then shut down gracefully.
 pub(crate) async fn serve(
     listener: Arc<TcpListener>,
     tls: Option<Arc<rustls::ServerConfig>>,

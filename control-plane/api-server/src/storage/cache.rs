@@ -1,7 +1,7 @@
-//! The watch cache: every object as the bytes that clients get, kept current by one watch on the store.
+//! The watch cache. It holds every object as the bytes that are sent to clients, and one watch on the store keeps it current.
 //!
-//! An object is encoded when it changes and never when it is read. Reads and watches are served from here; the store itself is
-//! asked only for its revision, for history that is no longer held, and for Events. Knows nothing of HTTP or users.
+//! An object is encoded when it changes and never when it is read. Reads and watches are served from the cache. The store is asked only for
+//! its current revision, for history that the cache no longer holds, and for Events. This module does not depend on HTTP or users.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/cacher`.
 

@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn history_can_be_read_and_watched_until_compacted() {
+    async fn history_of_the_in_memory_store_can_be_read_and_watched_until_it_is_compacted() {
         let store = MemoryStore::default();
         for value in ["1", "2", "3"] {
             store

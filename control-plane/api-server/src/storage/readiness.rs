@@ -14,7 +14,7 @@ pub(crate) const ETCD: &str = "etcd";
 pub(crate) const INFORMER_SYNC: &str = "informer-sync";
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The timeout of the quorum probe. It exceeds an election, which takes at most 2 s, even if that must be repeated.
+/// The timeout of the quorum probe. It is long enough for two consecutive leader elections, each of which takes at most 2 s.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
 

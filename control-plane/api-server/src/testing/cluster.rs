@@ -1,4 +1,4 @@
-//! A whole API server in memory, with its real authorization and admission, for users with few permissions.
+//! A whole API server in memory, with its real authorization and admission, so that tests can send requests as users with few permissions.
 //!
 //! Unit tests and integration tests share this file, so it uses only the crate's public API.
 #![allow(dead_code, reason = "neither side needs all of it")]

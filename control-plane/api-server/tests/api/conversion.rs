@@ -125,7 +125,7 @@ async fn custom_resources_written_in_one_version_are_readable_in_another_through
 }
 
 #[tokio::test]
-async fn watches_send_converted_objects() {
+async fn watch_of_a_custom_resource_sends_objects_converted_by_the_conversion_webhook() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     let list = server.get(OLD).await.expect("a list");
@@ -183,7 +183,7 @@ async fn request_that_needs_a_failing_conversion_webhook_fails_with_the_webhooks
 }
 
 #[tokio::test]
-async fn an_unconvertible_object_does_not_hide_other_objects() {
+async fn custom_resources_stay_readable_when_the_conversion_webhook_fails_on_another_object() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     let elsewhere = |path: &str| path.replace("/default/", "/kube-system/");
@@ -229,7 +229,7 @@ async fn an_unconvertible_object_does_not_hide_other_objects() {
 }
 
 #[tokio::test]
-async fn large_objects_are_converted_by_several_calls() {
+async fn list_of_large_custom_resources_is_split_over_several_conversion_webhook_calls() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     // Together more than a webhook may answer at once.
@@ -247,7 +247,7 @@ async fn large_objects_are_converted_by_several_calls() {
 }
 
 #[tokio::test]
-async fn a_webhook_response_with_too_many_values_is_rejected() {
+async fn conversion_webhook_response_with_too_many_json_values_is_rejected() {
     let zeros = || json!({"result": {"status": "Success"}, "more": vec![0; 500_000]});
     let (server, webhook) = (start().await, HookServer::start(move |_| zeros()).await);
     define(&server, &crates(&webhook)).await;

@@ -144,7 +144,7 @@ async fn policy_is_evaluated_with_the_parameters_that_its_binding_refers_to() {
 }
 
 #[tokio::test]
-async fn a_failing_expression_rejects_unless_the_failure_policy_ignores_it() {
+async fn admission_policy_expression_error_rejects_the_write_unless_the_failure_policy_is_ignore() {
     for (policy, expect) in [("Fail", Some("no such key: missing")), ("Ignore", None)] {
         let cluster = Cluster::start().await;
         let spec = json!({
@@ -161,7 +161,7 @@ async fn a_failing_expression_rejects_unless_the_failure_policy_ignores_it() {
 }
 
 #[tokio::test]
-async fn policies_are_validated_on_creation() {
+async fn admission_policies_are_validated_on_creation() {
     let cluster = Cluster::start().await;
     let path = format!("{GROUP}/validatingadmissionpolicies");
     let mut policy = json!({"metadata": {"name": "p"}, "spec": {
@@ -234,7 +234,7 @@ async fn a_mutating_policy_is_reinvoked_only_with_reinvocation_policy_if_needed(
 }
 
 #[tokio::test]
-async fn an_apply_configuration_cannot_replace_an_atomic_list() {
+async fn apply_configuration_of_a_mutating_admission_policy_cannot_replace_an_atomic_list() {
     let cluster = Cluster::start().await;
     let spec = json!({
         "reinvocationPolicy": "Never",

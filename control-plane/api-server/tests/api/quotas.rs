@@ -99,7 +99,7 @@ async fn a_failed_write_consumes_no_quota() {
 }
 
 #[tokio::test]
-async fn changes_of_services_and_claims_count_against_the_quota() {
+async fn updates_of_services_and_pvcs_count_against_the_resource_quota() {
     let hard = json!({"services.nodeports": "1", "requests.storage": "3Gi", "secrets": "0"});
     let servers = servers(1, hard).await;
     let server = &servers[0];

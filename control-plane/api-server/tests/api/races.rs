@@ -12,8 +12,8 @@ const NAMESPACE: &str = "/api/v1/namespaces/default";
 const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// Tests that a randomly chosen node port that is already allocated is replaced by another. Among 400 random ports of 2,682, about 30
-/// collide.
+/// Tests that a randomly chosen node port that is already allocated is replaced by another. The test draws 400 ports from a range of 2,682,
+/// so about 30 of them collide.
 #[tokio::test]
 async fn services_that_are_created_concurrently_get_distinct_node_ports_and_cluster_ips() {
     let server = &start().await;

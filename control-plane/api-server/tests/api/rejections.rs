@@ -60,7 +60,7 @@ async fn an_invalid_write_still_warns_about_unknown_and_duplicate_fields() {
 }
 
 #[tokio::test]
-async fn an_invalid_update_still_warns_about_rules_that_were_already_violated() {
+async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_object_already_violated() {
     let server = server_with_a_red_gadget().await;
     let mut crd = gadgets();
     let fields = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
@@ -79,7 +79,7 @@ async fn an_invalid_update_still_warns_about_rules_that_were_already_violated() 
 }
 
 #[tokio::test]
-async fn a_patch_cannot_remove_or_change_the_type_of_a_custom_resource() {
+async fn a_patch_cannot_remove_or_change_the_kind_or_api_version_of_a_custom_resource() {
     let server = server_with_a_red_gadget().await;
     for subresource in ["", "/status"] {
         let path = format!("{GADGETS}/g{subresource}");
@@ -111,7 +111,7 @@ async fn a_patch_cannot_remove_or_change_the_type_of_a_custom_resource() {
 }
 
 #[tokio::test]
-async fn a_patch_of_the_api_version_of_a_custom_resource_is_invalid_and_through_status_is_ignored()
+async fn patch_of_a_custom_resources_api_version_is_rejected_but_is_ignored_in_a_status_patch()
 {
     let server = server_with_a_red_gadget().await;
     let path = format!("{GADGETS}/g");
@@ -152,7 +152,7 @@ async fn a_created_or_replaced_custom_resource_must_state_its_kind_and_api_versi
 }
 
 #[tokio::test]
-async fn writes_of_a_scale_follow_the_field_validation_parameter() {
+async fn writes_to_the_scale_subresource_honor_the_field_validation_parameter() {
     let server = server_with_a_red_gadget().await;
     let path = format!("{GADGETS}/g/scale?fieldManager=m&fieldValidation");
     let unknown = r#"{"spec": {"replicas": 2, "extra": 1}}"#;

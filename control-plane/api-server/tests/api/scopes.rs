@@ -43,7 +43,7 @@ proptest! {
 
     /// Pods are tested separately, because their watches are indexed by node.
     #[test]
-    fn lists_and_watches_of_pods_match_the_model(steps in prop::collection::vec(any::<Step>(), 1..60)) {
+    fn lists_and_watches_of_pods_agree_with_a_reference_model_after_random_steps(steps in prop::collection::vec(any::<Step>(), 1..60)) {
         let subject = Subject {
             plural: "pods",
             field: "spec.nodeName",

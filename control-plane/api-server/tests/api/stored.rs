@@ -104,7 +104,7 @@ async fn a_key_reserved_by_serde_json_is_stored_as_plain_data() {
 }
 
 #[tokio::test]
-async fn a_status_update_keeps_the_pod_template() {
+async fn status_update_of_a_deployment_or_replica_set_keeps_its_pod_template() {
     let server = start().await;
     let labels = json!({"app": "a"});
     let template = json!({"metadata": {"labels": labels}, "spec": pod("p")["spec"]});

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::*;
 
 #[tokio::test]
-async fn a_webhook_sees_the_version_that_it_asked_for() {
+async fn admission_webhook_receives_the_object_in_the_api_version_that_its_rules_name() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| allowed()).await,

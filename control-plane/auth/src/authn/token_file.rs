@@ -9,7 +9,7 @@ use config_files::{ConfigError, require};
 
 use crate::UserInfo;
 
-/// Users by the digest of their token, so that the time of a lookup says nothing about a token.
+/// The users of a static token file, keyed by the digest of their token, so that the timing of a lookup reveals nothing about a token.
 #[derive(Default)]
 pub struct TokenFile(HashMap<Vec<u8>, UserInfo>);
 

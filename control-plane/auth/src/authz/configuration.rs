@@ -149,7 +149,7 @@ impl AuthorizationConfiguration {
         self.webhooks().next().is_some()
     }
 
-    /// Reloads the file, and reports webhooks that fail. Never returns.
+    /// Reloads the authorization configuration file when it changes, and reports failing authorization webhooks to `health`. Never returns.
     pub async fn maintain(current: &Reloadable<Self>, health: &Health) {
         let report = async {
             while current.has_file() || current.get().has_webhook() {

@@ -28,7 +28,8 @@ enum Relation {
     Named(Referent),
     /// The object is the volume of a claim that a pod on the node refers to.
     Volume,
-    /// The object names the node in its spec. Holds the object's group and plural.
+    /// The node may access the object because the object's spec names that node. The fields are the API group and the plural of the
+    /// object's resource.
     OnNode(&'static str, &'static str),
 }
 

@@ -1,5 +1,5 @@
-//! Aggregated ClusterRoles: their rules are those of the roles that their selectors choose. The controller calls this
-//! for every role with an `aggregationRule` and writes the result.
+//! Computes the rules of an aggregated ClusterRole, which are the rules of all ClusterRoles that its selectors match. The aggregation
+//! controller computes them for every role with an `aggregationRule`, and writes the result.
 //!
 //! Upstream: `pkg/controller/clusterroleaggregation`.
 

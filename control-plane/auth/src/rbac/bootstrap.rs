@@ -10,7 +10,8 @@ use super::policy::GROUP;
 const POLICY: &str = include_str!("bootstrap_policy.txt");
 /// The label that marks the default RBAC objects of Kubernetes.
 const BOOTSTRAPPING_LABEL: &str = "kubernetes.io/bootstrapping";
-/// The annotation that, while it is `true`, has the object reconciled with its default at every start.
+/// The annotation that controls whether a default RBAC object is reconciled with its default each time the API server starts. The value
+/// `false` turns that off.
 pub(super) const AUTOUPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const CONTROLLER_ROLES: &str = "system:controller:";
 
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_objects_have_the_same_shape_as_in_kubernetes() {
+    fn default_rbac_objects_have_the_same_json_as_in_kubernetes() {
         assert_eq!(
             find("clusterroles", "cluster-admin"),
             json!({
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_and_rules_of_a_feature_exist_only_with_its_gate() {
+    fn default_rbac_roles_and_rules_for_a_feature_exist_only_if_its_feature_gate_is_on() {
         for (is_on, expected) in [(false, 0), (true, 3)] {
             let features = features::current().with(Gate::PodCertificateRequest, is_on);
             let lines =

@@ -42,7 +42,7 @@ pub struct RoleRef {
 #[derive(Default)]
 struct State {
     index: Index,
-    /// For each of [`RESOURCES`], the revision up to which the index has its changes.
+    /// For each of the four RBAC resources in [`RESOURCES`], the revision up to which the RBAC index includes that resource's changes.
     revisions: [Option<u64>; 4],
 }
 
@@ -50,7 +50,7 @@ struct State {
 #[derive(Clone)]
 pub struct Rbac {
     reader: Arc<dyn ObjectReader>,
-    /// For each of [`RESOURCES`], the revision of its newest change.
+    /// For each of the four RBAC resources in [`RESOURCES`], the revision of the newest change to any of its objects.
     changes: [Arc<AtomicU64>; 4],
     state: Arc<RwLock<State>>,
 }

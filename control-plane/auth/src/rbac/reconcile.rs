@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn reconciliation_adds_rules_and_never_removes_them() {
+    fn reconciling_a_default_rbac_role_adds_missing_rules_and_never_removes_rules() {
         let get = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let list = json!({"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]});
         let wanted = role(json!([get]), Some("true"));

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_that_are_requested_but_not_held_are_listed_as_missing() {
+    fn rbac_escalation_check_lists_the_permissions_that_the_user_does_not_hold() {
         let held =
             rules(json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]}]));
         let check = |wanted: serde_json::Value, expect: &[&str]| {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn resource_and_subresource_are_joined_with_a_slash_before_they_are_matched() {
+    fn rbac_rules_match_a_resource_and_its_subresource_as_one_string_joined_by_a_slash() {
         // The rule's resource, the request's resource and subresource, and whether they match.
         let table = [
             ("pods/status", "pods", "status", true),

@@ -18,7 +18,7 @@ const GROUP: &str = "system:bootstrappers";
 const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
 
-/// The user that a bootstrap token stands for; none if it is no such token or not a valid one.
+/// Returns the user that a bootstrap token authenticates, or `None` if `token` is not a valid bootstrap token.
 pub(crate) fn bootstrap_user(
     reader: &dyn ObjectReader,
     token: &str,

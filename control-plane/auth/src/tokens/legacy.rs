@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_use_of_a_token_is_recorded_once_a_day() {
+    async fn the_use_of_a_legacy_service_account_token_is_recorded_once_a_day() {
         let (_, tokens, token) = tokens();
         let calls = Arc::new(Calls::default());
         let user = api_client::User::component("system:apiserver");

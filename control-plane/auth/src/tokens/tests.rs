@@ -135,7 +135,7 @@ async fn token_requests_are_validated() {
 }
 
 #[tokio::test]
-async fn tokens_of_the_previous_key_stay_valid_until_the_rotation_is_finished() {
+async fn service_account_tokens_signed_with_the_old_key_stay_valid_until_key_rotation_finishes() {
     let (_, tokens) = tokens();
     let (first, second) = (rcgen::KeyPair::generate(), rcgen::KeyPair::generate());
     let first = first.expect("key").serialize_pem();

@@ -4,7 +4,7 @@ use crate::types::Type;
 
 /// The maximum number of unification steps for one expression. Types can double in size with each step, but no real expression comes close.
 const MAX_STEPS: u32 = 2_000_000;
-/// The maximum nesting depth of types, for which the stack is large enough.
+/// The maximum nesting depth of types during unification. The limit prevents a stack overflow.
 const MAX_NESTED: u32 = 400;
 
 /// The current bindings of type parameters. A failed unification is rolled back.

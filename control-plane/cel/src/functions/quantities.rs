@@ -1,4 +1,5 @@
-//! The quantity functions, as in `quantity('500Mi').isLessThan(quantity('1Gi'))`, including those that they share with versions.
+//! The CEL functions for quantities, as in `quantity('500Mi').isLessThan(quantity('1Gi'))`. The comparison functions here also accept
+//! semantic versions.
 
 use api_machinery::{Quantity, QuantityFormat};
 

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_parsed_into_their_parts() {
+    fn cel_url_function_parses_a_url_into_scheme_host_port_and_path() {
         check(
             "https://example.com:80/a b",
             Ok("https example.com 80 /a%20b"),

@@ -1,9 +1,9 @@
-//! Shrinks Unicode to the characters that one expression can distinguish.
+//! Reduces Unicode to the characters that one regular expression can distinguish, so that the compiled expression stays small.
 //!
-//! The `regex` crate matches bytes. It expands `\pL` to thousands of states, and does so again for each repetition, so that
-//! `\pL{253}` takes tens of megabytes where Go needs 253 instructions. But an expression treats most characters alike. Here each
-//! such group gets one stand-in, in the expression and in the text. A stand-in has as many bytes in UTF-8 as its characters, and
-//! ASCII stays as it is, so offsets and word boundaries do not change.
+//! The `regex` crate matches bytes. It expands `\pL` to thousands of states, and does so again for each repetition, so that `\pL{253}`
+//! takes tens of megabytes where Go needs 253 instructions. But an expression treats most characters alike. This module replaces each group
+//! of such characters with one representative, the stand-in, both in the expression and in the text. A stand-in has the same UTF-8 length
+//! as the characters that it replaces, and ASCII is left unchanged, so offsets and word boundaries do not change.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};

@@ -76,7 +76,7 @@ fn unicode_character_classes_accept_the_same_repeat_counts_as_in_go() {
 }
 
 #[test]
-fn patterns_that_need_too_much_time_or_memory_are_rejected() {
+fn regular_expressions_that_need_too_much_time_or_memory_are_rejected() {
     for pattern in [
         "(a{1000}){1000}".to_owned(),
         ".{1000}".repeat(100),
@@ -96,7 +96,7 @@ proptest! {
     })]
 
     #[test]
-    fn reduced_regexp_alphabet_finds_the_same_matches(
+    fn regexp_finds_the_same_matches_after_equivalent_unicode_characters_are_merged(
         pattern in concat!(
             r"\\p\{Greek\}\?((\\p\{Greek\}|\\P\{Han\}|\\p\{Nd\}|\[\^é語\]|\[à-ω\]|\[\x{d7ff}-\x{e000}\]|\.|é|語|𐐀|a|\\b)",
             r"(\+|\*\?|\{2\}|\|)?){1,4}",

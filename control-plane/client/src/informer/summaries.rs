@@ -16,7 +16,8 @@ pub trait Summary: Send + Sync + 'static {
     fn new(object: &Self::Of, metadata: Arc<PartialMetadata>) -> Self;
 }
 
-/// The summaries of an informer's objects. Its methods are those of [`Informer`].
+/// Read access to the summaries of an informer's objects. A summary holds the few fields of an object that are read often. The lookup
+/// methods are the same as those of [`Informer`].
 pub struct Summaries<S: Summary>(Informer<S::Of>);
 
 fn summarize<S: Summary>(object: &S::Of, entry: &Entry) -> AnyArc {

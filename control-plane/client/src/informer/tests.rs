@@ -43,7 +43,7 @@ fn pod(name: usize, app: usize) -> bytes::Bytes {
 }
 
 #[test]
-fn informer_keeps_few_pods_parsed_and_answers_label_queries_on_summaries_without_parsing() {
+fn informer_keeps_few_pods_parsed_and_selects_pod_summaries_by_label_without_parsing() {
     let pods = informer();
     let names = Summaries::<Name>::new(pods.clone());
     let seen = Arc::new(Mutex::new(Vec::new()));

@@ -32,7 +32,7 @@ fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String 
 }
 
 #[test]
-fn the_smallest_matching_volume_comes_first() {
+fn the_smallest_volume_that_matches_a_claim_is_preferred() {
     let sized = |name, size: &str| volume(name, json!({"spec": {"capacity": {"storage": size}}}));
     let all = [
         sized("large", "900E"),
@@ -101,7 +101,7 @@ fn a_volume_matches_a_claim_only_if_it_meets_every_requirement() {
 }
 
 #[test]
-fn a_free_volume_must_be_available_and_match_the_claims_selector() {
+fn an_unbound_volume_matches_a_claim_only_if_it_is_available_and_matches_the_selector() {
     let labelled = volume("labelled", json!({"metadata": {"labels": {"disk": "ssd"}}}));
     let phase = |name, phase: &str| volume(name, json!({"status": {"phase": phase}}));
     let all = [
@@ -165,7 +165,7 @@ fn a_volume_is_reachable_from_the_nodes_that_its_affinity_selects() {
 }
 
 #[test]
-fn binding_sets_bound_by_controller_only_if_no_user_reserved_the_volume() {
+fn volume_gets_the_bound_by_controller_annotation_only_if_no_user_had_reserved_it() {
     let claim = claim(json!({}));
     let free = bind(&volume("v", json!({})), &claim).expect("a change");
     let reference = claim_ref(&free).expect("a reference");

@@ -41,7 +41,7 @@ fn check(behavior: Value, start: i32, recommended: &[(i64, i32)], expect: &[(i32
 }
 
 #[test]
-fn without_a_behavior_scale_up_at_most_doubles_and_scale_down_is_delayed() {
+fn hpa_without_a_behavior_field_at_most_doubles_the_replicas_and_delays_scaling_down() {
     check(
         Value::Null,
         1,
@@ -75,7 +75,7 @@ fn rules(window: i64, select: &str, policies: &[(&str, i32, i32)]) -> Value {
 }
 
 #[test]
-fn scaling_policies_count_the_changes_within_their_period() {
+fn hpa_scaling_policies_count_the_replica_changes_within_their_period() {
     let slow = rules(0, "Max", &[("Pods", 4, 60), ("Percent", 10, 60)]);
     let behavior = json!({"scaleUp": slow, "scaleDown": slow});
     check(
@@ -114,7 +114,7 @@ fn scaling_policies_count_the_changes_within_their_period() {
 }
 
 #[test]
-fn stabilization_uses_the_most_conservative_recommendation_in_its_window() {
+fn hpa_stabilization_uses_the_most_conservative_recommendation_in_its_window() {
     let fast = [("Percent", 900, 15)];
     let behavior = json!({"scaleUp": rules(60, "Max", &fast), "scaleDown": rules(60, "Max", &[("Percent", 100, 15)])});
     check(
@@ -133,7 +133,7 @@ fn stabilization_uses_the_most_conservative_recommendation_in_its_window() {
 }
 
 #[test]
-fn the_recommendation_history_stays_bounded() {
+fn hpa_history_of_replica_recommendations_stays_bounded() {
     let mut history = History::default();
     for seconds in 0..10_000 {
         history.hold(5, 5, bounds(None), at(seconds));

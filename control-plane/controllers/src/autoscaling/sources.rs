@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_a_usage_only_if_all_its_containers_were_measured() {
+    fn hpa_uses_a_pods_resource_usage_only_if_all_its_containers_were_measured() {
         let container = |name: &str, cpu: Option<&str>| Container {
             name: name.into(),
             usage: cpu

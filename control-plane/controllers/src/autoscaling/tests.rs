@@ -52,7 +52,7 @@ fn the_metric_that_proposes_the_most_replicas_wins() {
 }
 
 #[test]
-fn replicas_out_of_bounds_are_corrected_without_reading_metrics() {
+fn hpa_brings_replicas_within_its_minimum_and_maximum_without_reading_metrics() {
     assert_eq!(start_of(0, 1, 5, false), Start::Disabled);
     assert_eq!(start_of(3, 1, 5, false), Start::Measure);
     assert!(matches!(start_of(9, 1, 5, false), Start::Into(5, _)));
@@ -60,7 +60,7 @@ fn replicas_out_of_bounds_are_corrected_without_reading_metrics() {
 }
 
 #[test]
-fn scale_up_and_scale_down_have_separate_tolerances() {
+fn hpa_has_separate_tolerances_for_scaling_up_and_scaling_down() {
     let spec = json!({"maxReplicas": 1, "scaleTargetRef": {"kind": "", "name": ""},
         "behavior": {"scaleUp": {"tolerance": "50m"}, "scaleDown": {}}});
     let spec: HorizontalPodAutoscalerSpec = serde_json::from_value(spec).expect("a spec");

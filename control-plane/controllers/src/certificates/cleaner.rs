@@ -92,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn issued_denied_or_failed_requests_are_deleted_sooner_than_pending_ones() {
+    fn issued_denied_or_failed_csrs_are_deleted_sooner_than_pending_ones() {
         // The request's conditions, all of 02:00, its certificate, and when it goes.
         for (kinds, certificate, expected) in [
             (&[][..], "", Some("2026-01-02T00:00:00Z")),

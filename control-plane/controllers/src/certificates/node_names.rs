@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_machines_that_request_the_same_name_has_to_wait() {
+    fn second_machine_that_requests_a_certificate_for_the_same_node_name_has_to_wait() {
         let (mut names, now) = (Reservations::default(), Instant::now());
         let by = |key| Requester {
             key: Some(key),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_key_signature_is_valid_only_for_its_own_request() {
+    fn csr_signature_made_with_a_nodes_key_is_not_valid_for_another_csr() {
         let pair = Ed25519KeyPair::generate().expect("a key");
         let key = hex::encode(pair.public_key());
         let mut request = CertificateSigningRequest::default();

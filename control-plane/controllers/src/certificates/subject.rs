@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_keeps_all_groups_and_only_the_last_common_name() {
+    fn subject_of_a_signed_certificate_keeps_all_organizations_but_only_the_last_common_name() {
         const BMP_STRING: u8 = 0x1e;
         // The attributes of a request, which share one set as in the requests of Go.
         let check = |attributes: &[(u8, u8, &str)], expected: &str| {

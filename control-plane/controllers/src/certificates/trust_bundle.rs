@@ -80,7 +80,7 @@ impl Controller for Publisher {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_bundle_is_named_after_the_first_bytes_of_its_hash() {
+    fn cluster_trust_bundle_name_ends_with_a_prefix_of_the_hash_of_its_content() {
         assert_eq!(
             super::bundle_name("abc"),
             "kubernetes.io:kube-apiserver-serving:ba7816bf8f01cfea414140de"

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_missed_run_is_found_with_irregular_intervals_and_the_largest_starting_deadline() {
+    fn cron_job_with_an_irregular_schedule_and_a_huge_starting_deadline_starts_its_last_missed_run() {
         let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
         let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
         let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_named_after_its_scheduled_time() {
+    fn job_of_a_cron_job_is_named_after_its_scheduled_time() {
         let zone = TimeZone::fixed(k8s_openapi::jiff::tz::offset(2));
         let job = job(
             &cron_job(json!({}), None, false),
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn history_limits_and_last_success_time_include_manually_created_jobs() {
+    fn cron_job_history_limits_and_last_success_time_include_manually_created_jobs() {
         let jobs = [
             ended("unstarted", "Complete", None),
             ended("by-hand", "Complete", Some(2)),
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn only_missed_times_within_the_starting_deadline_count_towards_too_many_missed() {
+    fn cron_job_warning_about_too_many_missed_runs_counts_only_those_within_the_starting_deadline() {
         let schedule = Schedule::parse("*/10 * * * *", TimeZone::UTC).expect("a schedule");
         for (deadline, expected) in [(None, true), (Some(86_400), true), (Some(3600), false)] {
             let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn due_run_and_next_run_are_computed_from_the_schedule_and_the_last_run() {
+    fn due_and_next_run_of_a_cron_job_are_computed_from_its_schedule_and_its_last_run() {
         // The schedule; then the last run, now, what is due and what comes next, as day and time. The 1st is a Thursday.
         let table = [
             ("0 * * * *", "01T10:00", "01T10:01", None, "01T11:00"),

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn daemon_pod_gets_unlimited_node_tolerations_in_place_of_time_limited_ones_in_its_template() {
+    fn default_daemon_pod_tolerations_replace_the_time_limited_ones_of_the_pod_template() {
         let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
             "tolerationSeconds": 5});
         let spec = json!({"containers": [], "tolerations": [limited]});

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_surge_creates_the_new_pod_before_deleting_the_old_one() {
+    fn daemon_set_update_with_max_surge_creates_the_new_pod_before_deleting_the_old_one() {
         let one = set(json!(1), json!(0));
         let run = Placement::Run;
         check(
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn unavailable_pods_and_ineligible_nodes_do_not_block_a_rollout() {
+    fn unavailable_pods_and_ineligible_nodes_do_not_block_a_daemon_set_rollout() {
         use Placement::{Keep, Run};
         // maxSurge; the placement and the pods of the nodes a and b; the nodes that get a pod, and the pods that are deleted.
         type Node = (Placement, &'static [&'static str]);

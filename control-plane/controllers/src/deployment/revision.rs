@@ -50,7 +50,7 @@ pub(super) fn split(
     (new, sets)
 }
 
-/// Whether the set's template is the deployment's, the hash label aside.
+/// Returns whether the ReplicaSet has the same pod template as the Deployment, ignoring the label `pod-template-hash`.
 pub(super) fn is_of(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let (Some(set), deployment) = (&set.spec.template, &deployment.spec) else {
         return false;

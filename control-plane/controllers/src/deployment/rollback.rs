@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rollback_restores_template_and_annotations() {
+    fn deployment_rollback_restores_the_pod_template_and_annotations_of_the_earlier_revision() {
         let set = |number: &str| -> ReplicaSet {
             let template =
                 json!({"metadata": {"labels": {"version": number, TEMPLATE_HASH: "hash"}}});

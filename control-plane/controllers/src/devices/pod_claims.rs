@@ -1,5 +1,5 @@
-//! Gives pods their ResourceClaims: makes those that come from templates, names them in the pod's status, and reserves
-//! allocated claims for pods that came to their node without the scheduler.
+//! The controller that gives pods their ResourceClaims. It creates the claims that come from templates, and records their names in the
+//! pod's status. It also reserves allocated claims for pods that were bound to their node without the scheduler.
 //!
 //! Upstream: `pkg/controller/resourceclaim/controller.go`.
 

@@ -1,5 +1,5 @@
-//! Releases ResourceClaims: ends the reservations of pods that are done, deallocates a claim that nobody uses, removes its
-//! finalizer, and deletes it if it was made for such a pod.
+//! The controller that releases ResourceClaims. It removes the reservations of pods that will never run again, deallocates a claim that
+//! nobody uses, and removes the claim's finalizer. It also deletes a claim that was generated for a pod that will never run again.
 //!
 //! Upstream: `pkg/controller/resourceclaim/controller.go`.
 
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_pod_needs_its_claims_while_it_may_run_on_a_node() {
+    fn a_deleted_pod_keeps_its_resource_claims_while_it_may_still_run_on_a_node() {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (phase, node, deleted, expect) in [
             ("Pending", "", None, false),

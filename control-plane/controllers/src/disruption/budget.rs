@@ -14,7 +14,7 @@ use crate::error::Outcome;
 use crate::support::{Meta, count, is_ready, scaled_value};
 
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
-/// A pod whose eviction was granted counts as gone for this long, even if it is still there.
+/// How long a pod whose eviction was granted counts as disrupted in its PodDisruptionBudget while the pod has not been deleted yet.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 /// The expected pod counts against which a budget is measured.
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_allows_no_disruptions_and_keeps_the_observed_generation() {
+    fn failed_disruption_budget_sync_allows_no_disruptions_and_keeps_the_observed_generation() {
         let budget = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "disruptionsAllowed": 3}});
         let budget = serde_json::from_value(budget).expect("a budget");
         let status = failed(&budget, "why", Timestamp::UNIX_EPOCH);

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_dependents_whose_owner_is_missing_are_queued() {
+    fn garbage_collector_queues_only_dependents_whose_owner_is_missing() {
         let (graph, owned) = (&mut Graph::default(), || owned_by("owner", false));
         assert_eq!(apply(graph, "early", "ns", owned()), "early");
         assert_eq!(apply(graph, "owner", "ns", json!({})), "");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_owner_is_cached_per_owner_reference_and_forgotten_with_its_last_dependent() {
+    fn garbage_collector_remembers_a_missing_owner_per_reference_until_its_last_dependent_is_gone() {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
         let typo = OwnerReference {
             name: "typo".into(),

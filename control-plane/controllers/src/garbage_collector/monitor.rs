@@ -1,7 +1,7 @@
-//! Watches every resource whose objects can be deleted, and keeps the graph current.
+//! Watches every resource whose objects can be deleted, and keeps the garbage collector's ownership graph current.
 //!
-//! Which resources there are is read from discovery: whenever a CRD or an APIService changes, and on a timer. All watches are
-//! read by one task, so that nothing of a watch that was stopped can arrive later.
+//! The list of resources is read from API discovery periodically, and whenever a CRD or an APIService changes. One task reads all watches,
+//! so that no event of a watch can arrive after that watch was stopped.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -184,7 +184,7 @@ impl Objects {
     }
 }
 
-/// Whether the API says that this very object does not exist.
+/// Returns whether `status` is a 404 error that names the object `name`, as opposed to a 404 for a path that is not served.
 fn is_missing(status: &Status, name: &str) -> bool {
     status.is_not_found() && status.details.as_ref().is_some_and(|d| d.name == name)
 }

@@ -253,7 +253,9 @@ fn write_counts(sync: &mut Sync) {
     }
 }
 
-/// Adds the interim condition that announces the job's end before finalizers are removed, and returns the final condition that follows it.
+/// Adds the interim condition `verdict` (`FailureTarget` or `SuccessCriteriaMet`) to the Job, which announces the Job's end before its
+/// pods' finalizers are removed. Returns the final condition (`Failed` or `Complete`) that follows it. Any other `verdict` is returned
+/// unchanged.
 fn interim(
     job: &mut Job,
     verdict: JobCondition,

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_of_indexes_are_written_as_intervals() {
+    fn job_completion_indexes_are_formatted_as_intervals() {
         let check = |text: &str, completions, expect: &str| {
             assert_eq!(format(&parse(text, completions)), expect)
         };

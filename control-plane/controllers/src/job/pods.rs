@@ -27,7 +27,7 @@ pub(super) fn is_failed(pod: &Pod, job: &Job) -> bool {
         || (!only_replace_failed(job) && pod.is_deleting() && phase(pod) != "Succeeded")
 }
 
-/// The finished pods that are neither in the status counters nor in the uncounted lists yet.
+/// A Job's finished pods that its status does not account for yet, either in `succeeded` and `failed` or in `uncountedTerminatedPods`.
 #[derive(Debug, Default)]
 pub(super) struct Finished {
     pub(super) succeeded: Vec<Arc<Pod>>,
@@ -124,7 +124,7 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
     known.unwrap_or_else(|| pod.created())
 }
 
-/// When the last container or sidecar ended; none unless all have.
+/// Returns the time at which the last of the pod's containers and sidecars terminated, or `None` if any of them has not terminated.
 fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     let is_of_sidecar = |status: &&ContainerStatus| {

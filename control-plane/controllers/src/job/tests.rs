@@ -59,7 +59,7 @@ fn names(pods: &[Arc<Pod>]) -> String {
 }
 
 #[test]
-fn pod_finish_time_falls_back_from_container_exits_to_readiness_deletion_and_creation() {
+fn job_pod_finish_time_is_its_last_container_exit_or_else_its_unready_deletion_or_creation_time() {
     let container = |name: &str, end: Option<i64>| {
         let state = end.map(|end| json!({"terminated": {"exitCode": 1, "finishedAt": time(end)}}));
         json!({"name": name, "ready": false, "restartCount": 0, "image": "", "imageID": "", "state": state})
@@ -102,7 +102,7 @@ fn job_index_whose_pod_failed_without_running_is_started_again_after_the_backoff
 }
 
 #[test]
-fn only_the_last_failed_pod_of_an_index_that_awaits_a_retry_keeps_its_finalizer() {
+fn indexed_job_keeps_its_finalizer_only_on_the_last_failed_pod_of_an_index_awaiting_a_retry() {
     let failed = |name, index, failures| indexed(name, "Failed", index, failures);
     let table = [
         (vec![failed("a", 0, 0)], ""),
@@ -125,7 +125,7 @@ fn only_the_last_failed_pod_of_an_index_that_awaits_a_retry_keeps_its_finalizer(
 }
 
 #[test]
-fn uncounted_terminated_pods_beyond_the_status_limit_are_processed_in_batches_of_500() {
+fn job_status_lists_at_most_500_uncounted_terminated_pods_at_a_time() {
     let pods = (0..502).map(|at| pod(&at.to_string(), "Succeeded", json!({})));
     let pods: Vec<_> = pods.collect();
     for listed in [&pods[..0], &pods[2..]] {
@@ -144,7 +144,7 @@ fn uncounted_terminated_pods_beyond_the_status_limit_are_processed_in_batches_of
 }
 
 #[test]
-fn pod_listed_as_failed_on_deletion_still_completes_its_job_index_if_it_succeeds() {
+fn job_pod_that_counted_as_failed_while_terminating_still_completes_its_index_if_it_succeeds() {
     let spec = json!({"completionMode": "Indexed", "completions": 1});
     let job = job(spec, json!({"uncountedTerminatedPods": {"failed": ["a"]}}));
     let mut sync = sync(job, vec![indexed("a", "Succeeded", 0, 0)]);
@@ -154,7 +154,7 @@ fn pod_listed_as_failed_on_deletion_still_completes_its_job_index_if_it_succeeds
 }
 
 #[test]
-fn the_pods_with_the_least_progress_are_removed_first() {
+fn job_controller_deletes_the_pods_with_the_least_progress_first() {
     let ready = |name, since: i64, cost: &str| {
         let annotations = json!({"controller.kubernetes.io/pod-deletion-cost": cost});
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(since)});
@@ -173,7 +173,7 @@ fn the_pods_with_the_least_progress_are_removed_first() {
 }
 
 #[test]
-fn the_pods_of_other_controllers_keep_their_finalizers() {
+fn job_controller_does_not_remove_the_tracking_finalizer_from_pods_of_other_controllers() {
     // The owner's API version and uid, the job's managedBy, whether it has finished; whether the finalizer is removed.
     let table = [
         ("batch/v1", "job", None, "False", false),

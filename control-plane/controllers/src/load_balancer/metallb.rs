@@ -60,8 +60,8 @@ fn key(namespace: &str, account: &str) -> String {
 }
 
 /// Returns the index keys of a ClusterRoleBinding that belongs to MetalLB: one for each service account that it binds, and the empty key.
-/// Any other binding has no keys. A binding belongs to MetalLB if its name or any label value contains `metallb`. Both are searched because
-/// Helm charts change them, but hardly ever all at once.
+/// Any other binding has no keys. A binding belongs to MetalLB if its name or any label value contains `metallb`. Both the name and the
+/// labels are searched because Helm charts may change either, but hardly ever all of them.
 fn keys(binding: &ClusterRoleBinding) -> Vec<String> {
     let labels = binding.labels().values().map(String::as_str);
     let mut names = labels.chain([binding.name()]);

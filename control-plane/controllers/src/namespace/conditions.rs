@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_name_the_remaining_content_until_it_is_gone() {
+    fn conditions_of_a_terminating_namespace_name_its_remaining_objects_and_finalizers() {
         let findings = RemainingContent {
             remaining: BTreeMap::from([("pods".into(), 2)]),
             finalizers: BTreeMap::from([("example.com/hold".into(), 1)]),

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grace_period_counts_from_the_last_observed_heartbeat() {
+    fn node_monitor_grace_period_counts_from_the_time_when_the_last_heartbeat_was_observed() {
         let renewed = |said: i64, seen: i64| {
             move |heartbeats: &Heartbeats| {
                 heartbeats.hear("n", &change(None, &lease(100)), lease_beat, at(seen));

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_of_evictions_follows_the_state_of_the_zone() {
+    fn rate_of_node_evictions_depends_on_how_many_nodes_of_the_zone_are_down() {
         // Nodes in the zone, those that are down, and the seconds between two evictions.
         let table = [
             (0, 0, Some(10)),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn excluded_nodes_do_not_count_towards_the_zone_state() {
+    fn nodes_with_the_exclude_disruption_label_are_ignored_in_deciding_whether_all_nodes_are_down() {
         let (plain, excluded) = (&json!({}), &json!({EXCLUDED: ""}));
         assert!(states(&[("Unknown", plain), ("False", plain)]).all_are_down());
         assert!(states(&[("Unknown", plain), ("True", excluded)]).all_are_down());
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_deprecated_zone_label_takes_precedence() {
+    fn deprecated_failure_domain_zone_label_takes_precedence_over_the_topology_zone_label() {
         let new = &json!({"topology.kubernetes.io/zone": "a"});
         let old = &json!({"failure-domain.beta.kubernetes.io/zone": "a", "topology.kubernetes.io/zone": "b"});
         let Zone { members, down } = states(&[("True", new), ("False", old)]).zone(":a");

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_creates_or_deletes_pods_to_match_the_desired_replicas() {
+    fn replica_set_controller_creates_or_deletes_pods_to_match_the_desired_replicas() {
         let check = |replicas, running, expect: &str| {
             let pods = pods(running, running);
             let plan = plan(replicas, &pods, Vec::new, Timestamp::UNIX_EPOCH);

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_name_is_found_anywhere_in_a_pod_spec() {
+    fn token_cleaner_finds_a_secret_name_even_if_it_is_nested_deep_in_a_pod_spec() {
         let spec = json!({"volumes": [{"projected": {"sources": [{"secret": {"name": "a"}}]}}]});
         assert!(mentions(&spec, "a") && !mentions(&spec, "b"));
     }

@@ -30,7 +30,8 @@ use crate::support::{Meta, PodSummary, is_namespace_terminating};
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// The maximum number of addresses in one Endpoints object. Further addresses are left out, and the object says so.
+/// The maximum number of addresses in one Endpoints object. Further addresses are left out, and an annotation marks the object as
+/// truncated.
 const MAX_ADDRESSES: usize = 1000;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_with_the_same_addresses_share_a_subset() {
+    fn service_ports_with_the_same_addresses_share_one_endpoints_subset() {
         let pods = [
             pod("a", "10.0.0.1", true, true),
             pod("b", "10.0.0.2", false, true),
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_removes_addresses_from_each_subset_in_proportion_to_its_size() {
+    fn truncating_an_endpoints_object_removes_addresses_from_each_subset_in_proportion_to_its_size() {
         // The numbers of ready and of other addresses in each subset.
         let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
             let list = |length| Some(vec![EndpointAddress::default(); length]);

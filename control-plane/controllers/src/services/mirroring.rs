@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn address_that_is_in_two_subsets_is_mirrored_once() {
+    fn address_in_two_subsets_of_an_endpoints_object_is_mirrored_to_endpoint_slices_only_once() {
         let (a, b) = (
             serde_json::json!({"ip": "192.0.2.1"}),
             serde_json::json!({"ip": "192.0.2.2"}),

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_get_endpoints_in_proportion_to_their_cpus() {
+    fn topology_hints_assign_endpoints_to_zones_in_proportion_to_the_cpus_of_each_zone() {
         let check = |cpus: &[i128], homes: &str, expect: Result<&str, NoHints>| {
             let cpus = ["a", "b", "c"]
                 .into_iter()

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_does_not_use_a_claim_that_is_deleted_with_an_earlier_pod_of_the_same_name() {
+    fn stateful_set_detects_a_pvc_that_will_be_deleted_with_an_earlier_pod_of_the_same_name() {
         let check = |scaled: &str, owner: &str, expect| {
             let goes = goes_with_former_pod(&set("Retain", scaled), &pod(), &claim(owner));
             assert_eq!(goes, expect, "{scaled} {owner}");

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_go_from_the_highest_ordinal_down_to_the_partition() {
+    fn stateful_set_updates_its_pods_from_the_highest_ordinal_down_to_the_partition() {
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
         check(&set(3, "OrderedReady", json!({"partition": 0})), &all, "-2");
         check(&set(3, "OrderedReady", json!({"partition": 3})), &all, "");
@@ -487,14 +487,14 @@ mod tests {
     }
 
     #[test]
-    fn scale_down_updates_owner_references_of_all_surplus_pods_claims_before_deleting_a_pod() {
+    fn stateful_set_scale_down_sets_the_pvc_owners_for_all_surplus_pods_before_deleting_any_pod() {
         let mut set = set(0, "OrderedReady", json!({"partition": 0}));
         set.spec.volume_claim_templates = Some(vec![Default::default()]);
         check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
     }
 
     #[test]
-    fn status_counts_current_and_updated_replicas_during_a_rollout() {
+    fn stateful_set_status_counts_current_and_updated_replicas_during_a_rollout() {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_deleted_by_a_rolling_update_is_recreated_at_the_new_revision_even_if_gone_at_once() {
+    fn stateful_set_pod_that_disappears_at_once_in_a_rolling_update_returns_at_the_new_revision() {
         let mut set = set(2, "OrderedReady", json!(null));
         let pods = [pod("0:old:ready"), pod("1:old:ready")];
         let deleted = HashSet::from(["db-1".to_owned()]);
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn max_unavailable_counts_all_unavailable_pods_but_never_delays_replacing_unready_ones() {
+    fn stateful_set_max_unavailable_counts_all_unavailable_pods_but_never_delays_replacing_them() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
         check(
@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_pod_creation_only_scale_down_actions_proceed() {
+    fn after_a_failed_pod_creation_a_stateful_set_continues_only_with_a_parallel_scale_down() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let follows = |policy, text| {
             follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)))

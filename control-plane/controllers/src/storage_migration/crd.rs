@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_versions_are_trimmed_only_if_the_migration_succeeded_and_the_crd_did_not_change() {
+    fn crd_stored_versions_are_trimmed_only_after_a_successful_migration_of_an_unchanged_crd() {
         let now = Timestamp::UNIX_EPOCH;
         for (generation, has_succeeded, expected) in [
             (1, true, json!(["v2"])),

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_migrations_of_a_resource_run_one_at_a_time_and_the_oldest_first() {
+    fn storage_version_migrations_of_a_resource_run_one_at_a_time_and_the_oldest_first() {
         let migration = |name: &str, second: u8, resource: &str| -> Migration {
             let metadata =
                 json!({"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_kept_adopted_released_or_ignored_by_owner_and_selector() {
+    fn controller_keeps_adopts_releases_or_ignores_an_object_depending_on_its_owner_and_labels() {
         let check = |owner_deleting, controller, matches, deleting, expect| {
             let owner = pod("me", None, owner_deleting);
             assert_eq!(

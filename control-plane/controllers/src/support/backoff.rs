@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_backoff_of_a_key_grows() {
+    async fn exponential_backoff_grows_separately_for_each_key() {
         let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(3));
         assert_eq!(backoff.next("a"), None);
         assert_eq!(backoff.next("a"), Some(Duration::from_secs(1)));

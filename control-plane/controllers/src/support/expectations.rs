@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_object_is_not_reconciled_until_its_expected_changes_are_observed_or_time_out() {
+    async fn controller_expectations_stay_unsatisfied_until_the_changes_are_observed_or_time_out() {
         let expectations = Expectations::default();
         let key = ObjectKey::new("ns", "a");
         assert!(expectations.satisfied(&key));

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn joined_futures_run_concurrently_and_other_tasks_get_to_run_between_their_first_polls()
+    async fn fair_join_runs_its_futures_concurrently_and_yields_to_other_tasks_before_starting_each()
     {
         static STEPS: AtomicUsize = AtomicUsize::new(0);
         tokio::spawn(async {

@@ -51,7 +51,8 @@ impl PodControl {
         }
     }
 
-    /// Deletes exactly this pod, not another that has taken its name. A pod that is gone answers NotFound.
+    /// Deletes the pod `name` only if it still has the UID `uid`, so that a newer pod with the same name is not deleted. Returns a NotFound
+    /// error if the pod no longer exists.
     pub(crate) async fn delete<O: Kind>(
         &self,
         owner: &O,

@@ -122,7 +122,7 @@ pub(crate) fn next_availability(
         .min()
 }
 
-/// A pod made from a template, for `owner`; the caller names it.
+/// Builds a pod from a template, with `owner` as its owner reference. The caller must set the pod's name.
 pub(crate) fn pod_from_template(
     template: &PodTemplateSpec,
     namespace: &str,
@@ -170,8 +170,8 @@ pub(crate) fn pods_to_delete(
 
 /// Returns the sort key that orders pods for deletion. Pods with a lower key are deleted earlier.
 ///
-/// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is no total order, and Rust's
-/// sort may panic without one. Here the uid, which is random, decides last.
+/// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is not a total order, and
+/// Rust's sort may panic without one. Here the caller compares the uids, which are random, only if two keys are equal.
 fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use<> {
     let ready_since = pod.readiness.ready_since();
     (

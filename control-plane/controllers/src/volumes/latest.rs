@@ -1,6 +1,7 @@
-//! The latest known version of an object: the informer's copy, or this controller's own later write.
+//! Gives a controller the latest known version of an object: the informer's copy, or the result of the controller's own later write.
 //!
-//! One binding takes four writes. With the informer alone, the controller would see each intermediate state again and start over from it.
+//! Binding a claim to a volume takes four writes. With the informer alone, the controller would see each intermediate state again and start
+//! over from it.
 
 use std::collections::HashMap;
 use std::sync::Arc;

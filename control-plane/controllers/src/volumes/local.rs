@@ -1,8 +1,9 @@
-//! The local volume provisioner: has the agent of the selected node create a claim's volume, and delete it when it is no longer needed.
+//! The local volume provisioner. It asks the agent of the selected node to create a claim's volume, and to delete the volume when it is no
+//! longer needed.
 //!
-//! It does what upstream's external-provisioner does beside a driver, with the same events. Agents are reached through the API's node
-//! proxy, so no node has permissions that a kubelet lacks. A new leader completes the work of the previous one, so every call may be
-//! repeated.
+//! It does what upstream's external-provisioner sidecar does for a CSI driver, and records the same Events. Agents are reached through the
+//! API's node proxy, so no node needs permissions that a kubelet lacks. A new leader completes the work of the previous one, so every call
+//! to an agent may be repeated.
 
 mod agent;
 mod capacity;

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_deleted_once_it_is_released() {
+    fn provisioner_deletes_a_volume_once_it_is_released_if_its_reclaim_policy_is_delete() {
         let check = |change: Value, expect: bool| {
             let mut volume = json!({"metadata": {"annotations": {storage::PROVISIONED_BY: NAME}},
                 "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});

@@ -75,7 +75,7 @@ async fn workload(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_autoscaler_reports_metrics_that_no_adapter_serves() {
+async fn autoscaler_status_reports_a_failure_if_no_metrics_adapter_serves_its_metric() {
     let cluster = Cluster::start_with(often).await;
     workload(&cluster).await;
     let hits = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": {"type": "AverageValue", "averageValue": "10"}}});

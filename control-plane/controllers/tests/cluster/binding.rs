@@ -81,7 +81,7 @@ async fn a_volume_is_never_bound_to_two_claims() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_binders_at_once_give_each_volume_to_one_claim() {
+async fn two_concurrent_volume_binders_never_bind_a_volume_to_more_than_one_claim() {
     const VOLUMES: usize = 12;
     let cluster = Cluster::start().await;
     cluster.run_again("persistentvolume-binder-controller");

@@ -40,7 +40,7 @@ async fn has_consumers(cluster: &Cluster, claim: &str, count: usize) -> Resource
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_from_a_template_lasts_as_long_as_its_pod_runs() {
+async fn resource_claim_generated_from_a_template_exists_only_as_long_as_its_pod_runs() {
     let cluster = Cluster::start().await;
     let entries = ["a", "b"].map(|name| json!({"name": name, "resourceClaimTemplateName": "t"}));
     create_pod(&cluster, "p", json!(entries)).await;
@@ -72,7 +72,7 @@ async fn a_claim_from_a_template_lasts_as_long_as_its_pod_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shared_claim_is_deallocated_after_a_taint_evicts_its_last_pod() {
+async fn shared_resource_claim_is_deallocated_after_a_device_taint_evicts_its_last_pod() {
     let cluster = Cluster::start().await;
     for (claim, device) in [("shared", "d0"), ("other", "d1")] {
         cluster
@@ -115,7 +115,7 @@ async fn a_shared_claim_is_deallocated_after_a_taint_evicts_its_last_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_removal_of_a_taint_cancels_an_eviction() {
+async fn removing_a_device_taint_cancels_the_pending_eviction_of_a_pod() {
     let cluster = Cluster::start().await;
     let tolerations =
         json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]);

@@ -43,7 +43,7 @@ async fn set_ingress(cluster: &Cluster, name: &str, ingress: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_released_address_goes_to_a_waiting_service() {
+async fn released_load_balancer_address_goes_to_a_service_that_is_waiting_for_one() {
     let cluster = with_pool(true).await;
     for (name, expect) in [
         ("a", "192.0.2.1 PoolAddress 1"),
@@ -143,7 +143,7 @@ async fn xebec_serves_load_balancers_itself_if_metallbs_pod_has_no_cluster_role_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn address_assigned_by_metallb_blocks_other_services_only_while_metallb_has_pods() {
+async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_metallb_has_no_pods() {
     let cluster = with_metallb().await;
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;

@@ -89,7 +89,7 @@ async fn stateful_set_rolling_update_without_a_partition_replaces_pods_that_have
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_annotation_rolls_a_deployment_back() {
+async fn deprecated_rollback_to_annotation_rolls_a_deployment_back() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<Deployment>("default", workload(json!({})))

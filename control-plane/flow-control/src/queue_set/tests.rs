@@ -61,7 +61,7 @@ fn simulate(flows: &[(usize, usize, u64)]) -> Vec<(u64, u128)> {
 }
 
 #[test]
-fn busy_flows_get_equal_seat_time_regardless_of_the_number_and_cost_of_their_requests() {
+fn fair_queuing_gives_busy_flows_equal_execution_time_whatever_their_request_count_and_cost() {
     let results = simulate(&[(50, 1, 5), (10, 1, 5), (20, 1, 100), (20, 4, 20)]);
     for (used, _) in &results {
         assert!(used.abs_diff(results[0].0) < used / 10, "{results:?}");
@@ -69,19 +69,19 @@ fn busy_flows_get_equal_seat_time_regardless_of_the_number_and_cost_of_their_req
 }
 
 #[test]
-fn a_light_flow_does_not_wait_behind_the_backlog_of_heavy_flows() {
+fn fair_queuing_does_not_make_a_light_flow_wait_behind_the_backlog_of_heavy_flows() {
     let results = simulate(&[(50, 1, 20), (50, 1, 17), (50, 2, 13), (1, 1, 1)]);
     assert!(results[3].1 <= 40 && results[0].1 > 200, "{results:?}");
 }
 
 #[test]
-fn many_light_flows_do_not_starve_a_flow_with_a_backlog() {
+fn fair_queuing_does_not_let_many_light_flows_starve_a_flow_with_a_backlog() {
     let results = simulate(&[&[(20, 4, 10)], &[(1, 1, 10); 30][..]].concat());
     assert!(results[0].0 > results[1].0 / 2, "{results:?}");
 }
 
 #[test]
-fn flow_with_too_many_queued_or_stalled_requests_is_rejected_while_other_flows_are_not() {
+fn flow_control_rejects_only_the_flow_that_has_too_many_queued_or_stalled_requests() {
     let mut set = level(1);
     for _ in 0..10 {
         let id = set.arrive(request(1, 1)).unwrap();

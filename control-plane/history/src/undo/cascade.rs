@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn each_deletion_of_a_restored_object_is_linked_only_to_its_own_cascading_deletions() {
+    fn undo_keeps_the_cascades_apart_when_an_object_is_deleted_restored_and_deleted_again() {
         let entries = journal(&[
             "delete deployments.apps/web d",
             "delete replicasets.apps/web-1 r1 owner=d cascade",
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn namespace_deletion_counts_as_fully_journaled_only_with_its_delete_and_finalize_entries() {
+    fn journal_of_a_namespace_deletion_is_complete_only_with_both_its_request_and_final_removal() {
         let lines = [
             "delete secrets/earlier e",
             "delete namespaces/shop n",
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn cascading_delete_of_a_service_includes_only_the_first_later_deletion_of_its_endpoints() {
+    fn undo_links_a_service_deletion_only_to_the_first_later_deletion_of_its_endpoints() {
         let entries = journal(&[
             "delete services/web s",
             "delete endpoints/other o cascade",

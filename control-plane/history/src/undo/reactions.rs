@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn only_owner_references_to_pods_are_removed_from_a_claim() {
+    fn undo_of_a_scale_down_removes_only_the_pod_owner_references_from_a_pvc() {
         let (pod, set) = (json!({"kind": "Pod"}), json!({"kind": "StatefulSet"}));
         let of_both = json!({"metadata": {"ownerReferences": [pod, set]}});
         let of_the_set = json!({"metadata": {"ownerReferences": [set]}});
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_of_a_helm_chart_is_the_only_change_associated_with_a_helm_service_account() {
+    fn undo_looks_for_writes_by_a_helm_service_account_only_after_a_helm_chart_deletion() {
         let mut entries = journal(&[
             "delete helmcharts.helm.cattle.io/db a",
             "update helmcharts.helm.cattle.io/db a",

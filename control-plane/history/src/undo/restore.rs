@@ -102,7 +102,7 @@ impl Undo<'_> {
         })
     }
 
-    /// Whether the object is a claim whose deletion waits for a pod that nobody is deleting.
+    /// Returns whether `object` is a PersistentVolumeClaim whose deletion is blocked, because a pod that is not being deleted uses it.
     fn is_held_by_pod(&self, entry: &Entry, object: &Value) -> bool {
         let change = &entry.change;
         let is_user = |pod: &Value| {

@@ -290,7 +290,7 @@ mod tests {
         }
 
         #[test]
-        fn revert_keeps_later_changes_and_is_idempotent(before in spec(), after in spec(), later in spec()) {
+        fn undoing_an_update_keeps_later_changes_to_other_fields_and_is_idempotent(before in spec(), after in spec(), later in spec()) {
             prop_assume!(before != after);
             let object = |spec: &Value, other: &Value| json!({"kind": "Widget", "spec": spec, "other": other});
             let states = States { before: object(&before, &json!(0)), after: object(&after, &json!(0)) };

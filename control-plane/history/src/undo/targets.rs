@@ -313,7 +313,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn claim_is_restored_even_if_its_delete_request_predates_the_journal() {
+    fn undo_restores_a_pvc_even_if_the_journal_has_its_removal_but_not_its_delete_request() {
         let removal = "finalize persistentvolumeclaims/data claim";
         check(&[removal], &[1], "Restore claim");
         let namespace = [

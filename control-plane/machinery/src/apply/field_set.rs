@@ -1,6 +1,7 @@
-//! Sets of fields, as trees, with the operations that ownership needs and their `fieldsV1` form.
+//! Sets of fields, stored as trees, with the set operations that field ownership needs and their conversion to and from `fieldsV1`.
 //!
-//! Each level is a sorted list: most have one or two entries, and there are as many as an object has fields.
+//! Each level of a tree is a sorted list, because most levels have only one or two entries, and a set has about as many levels as its
+//! object has fields.
 //!
 //! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/fieldpath/set.go`.
 
@@ -338,7 +339,7 @@ mod tests {
     proptest! {
         /// Tests that a field set behaves as a set of paths, and round-trips through its JSON form.
         #[test]
-        fn field_set_behaves_as_a_set_of_paths(a in paths(), b in paths()) {
+        fn union_intersection_and_difference_of_managed_field_sets_match_those_of_plain_path_sets(a in paths(), b in paths()) {
             let (x, y) = (set(&a), set(&b));
             prop_assert_eq!(members(&x), a.clone());
             prop_assert_eq!(members(&x.clone().union(y.clone())), a.union(&b).cloned().collect::<Paths>());
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn list_item_key_matches_whether_or_not_its_json_has_html_escapes() {
+    fn list_item_key_in_managed_fields_is_found_whether_or_not_its_json_has_html_escapes() {
         let keys = [r#"k:{"name":"a&b"}"#, r#"k:{"name":"a\u0026b"}"#];
         let element = PathElement::decode(keys[0]).expect("valid").expect("a key");
         for key in keys {

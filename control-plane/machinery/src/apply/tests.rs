@@ -208,7 +208,7 @@ fn forced_apply_takes_over_conflicting_fields() {
 }
 
 #[test]
-fn lists_merge_by_their_keys() {
+fn server_side_apply_merges_list_items_by_their_keys() {
     let mut scenario = Scenario::new("", "v1", "Pod");
     let spec = |containers: Value| json!({"spec": {"containers": containers}});
     scenario

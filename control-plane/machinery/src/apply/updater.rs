@@ -46,7 +46,7 @@ impl<P: TypeRef> Version<'_, P> {
         fields_of(self.root, object).with_named_fields(self.root)
     }
 
-    /// Returns `pruned` with the `owned` fields of `merged` restored.
+    /// Returns the object `pruned` with the fields in `owned` added back from `merged`, the object as it was before pruning.
     fn put_back(self, merged: &Value, pruned: &Value, owned: &FieldSet) -> Value {
         let kept = self
             .fields(pruned)

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_certificate_request_shows_its_state() {
+    fn table_row_of_a_pod_certificate_request_shows_its_state() {
         check(
             &POD_CERTIFICATE_REQUEST,
             json!({"metadata": {}, "spec": {"podName": "p", "serviceAccountName": "a", "nodeName": "n", "signerName": "s"},

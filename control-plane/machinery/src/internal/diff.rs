@@ -10,8 +10,8 @@ use std::ops::Range;
 const CONTEXT: usize = 3;
 /// If the new text has at least this many lines, the diff does not start a match at a line that occurs frequently in it.
 const POPULAR_FROM: usize = 200;
-/// The limit on the work of a diff, counted as the lines plus the pairs of equal lines that it examines. Whatever is left at the limit is
-/// shown as different. Ordinary objects need some thousands.
+/// The limit on the work of one diff, counted as the number of lines plus the number of pairs of equal lines that it examines. Lines that
+/// have not been matched when the limit is reached are shown as different. Ordinary objects need a few thousand units of work.
 const PAIRS_LIMIT: usize = 4_000_000;
 
 /// A run of `size` equal lines, which starts at line `a` of the old text and at line `b` of the new one.

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_can_be_inserted_and_removed() {
+    fn kinds_can_be_added_to_and_removed_from_the_table_of_served_kinds() {
         let mut table = KindTable::builtin();
         let pod = table.kind("", "Pod").expect("Pod").as_ref().clone();
         assert!(

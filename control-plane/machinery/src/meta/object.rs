@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_can_be_set_defaulted_and_removed() {
+    fn fields_of_a_json_object_can_be_set_defaulted_and_removed_by_path() {
         let mut object = json!({"spec": {"type": null}});
         object.set(&["metadata", "labels", "app"], "web");
         object.set_default(&["spec", "type"], "ClusterIP");

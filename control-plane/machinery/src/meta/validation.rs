@@ -27,7 +27,8 @@ pub enum NameOf<'a> {
 }
 
 impl NameOf<'_> {
-    /// Returns the text to validate as a name. A trailing dash of a `generateName` prefix is masked, because a suffix will follow.
+    /// Returns the text to validate as a name. If a `generateName` prefix ends in a dash, its last two characters are replaced by a letter,
+    /// because a random suffix will follow the dash in the real name.
     pub fn checked(&self) -> Cow<'_, str> {
         match *self {
             NameOf::Base(base) if base.len() > 1 && base.ends_with('-') => {

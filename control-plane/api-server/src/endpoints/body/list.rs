@@ -37,7 +37,7 @@ pub(crate) struct ListBody {
     items: Items,
     left: Arc<Shared>,
     first: bool,
-    /// The unsent rest of a large object.
+    /// The bytes of a large list item that have not been sent to the client yet.
     large: Bytes,
     tail: Bytes,
     remaining: u64,

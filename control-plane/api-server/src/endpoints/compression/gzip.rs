@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn each_chunk_of_a_stream_can_be_read_before_the_next_is_sent() {
+    fn each_chunk_of_a_gzip_stream_can_be_decompressed_before_the_next_is_sent() {
         use std::io::Write;
 
         let (mut gzip, mut sent) = (ChunkedGzip::default(), Vec::new());

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn after_a_costly_request_its_class_counts_as_costly_until_enough_cheap_ones_have_followed()
+    async fn request_class_counts_as_cpu_heavy_after_a_costly_request_until_enough_cheap_ones_follow()
      {
         let costs = Costs::default();
         let work = lazy(|_| {

@@ -102,7 +102,7 @@ async fn response_stream_whose_producer_panics_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn stream_stops_when_its_reader_is_dropped() {
+async fn stream_on_the_heavy_work_thread_pool_stops_when_its_reader_is_dropped() {
     let heavy = heavy();
     let (held, dropped) = oneshot::channel::<()>();
     let endless = futures::stream::pending().inspect(move |_: &std::io::Result<Bytes>| {

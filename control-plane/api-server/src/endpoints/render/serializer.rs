@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn serializing_item_by_item_gives_the_same_bytes_as_the_whole_list(
+        fn serializing_a_list_item_by_item_gives_the_same_bytes_as_serializing_it_whole(
             texts in prop::collection::vec("[ -~\\né]{0,100}", 1..4), n in any::<i32>()
         ) {
             check(texts.iter().map(|text| json!({

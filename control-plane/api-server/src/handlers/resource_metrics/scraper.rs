@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unresponsive_node_causes_the_full_wait_only_on_the_first_scrape() {
+    async fn unresponsive_node_delays_only_the_first_metrics_request_by_the_full_timeout() {
         let nodes = Arc::new(Nodes::default());
         let agents = Scraper::new(nodes.clone());
         let calls = || nodes.0.load(Ordering::Relaxed);

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn binding_needs_a_valid_node_name_and_valid_labels() {
+    fn pod_binding_needs_a_valid_node_name_and_valid_labels() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         for (node, label, expected) in [
             ("n", "a", ""),

@@ -185,7 +185,7 @@ fn is_ready(pod: &Value) -> bool {
 }
 
 enum Obstacle {
-    /// No budget blocks the eviction, or the budget was charged for it.
+    /// Nothing blocks the eviction: either no PodDisruptionBudget applies, or one of the budget's allowed disruptions has been used for it.
     Nothing,
     /// The PodDisruptionBudget was changed by another write while the eviction was being checked against it, so the check must be repeated.
     Changed,
@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forbidden_eviction_names_the_budget_as_its_cause() {
+    fn forbidden_eviction_reports_the_disruption_budget_as_its_cause() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let mut budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": -1}});
         let status = charge(&mut budget, "p").expect_err("refused");

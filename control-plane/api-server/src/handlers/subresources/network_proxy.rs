@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn path_after_proxy_is_forwarded_as_written() {
+    fn url_path_after_the_proxy_subresource_is_forwarded_unchanged() {
         for (path, is_namespaced, expect) in [
             ("/api/v1/namespaces/a/pods/p/proxy", true, ("proxy", "")),
             (
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ready_endpoints_of_a_slice_are_proxied_to() {
+    fn service_proxy_uses_only_the_ready_endpoints_of_an_endpoint_slice() {
         let endpoint = |ip: &str, ready: Value| json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": {"name": ip}});
         let slice = json!({"ports": [{"name": "a", "port": 80}],
             "endpoints": [endpoint("1", json!(false)), endpoint("2", json!(null))]});

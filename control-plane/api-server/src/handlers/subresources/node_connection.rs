@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_path_has_the_format_that_the_agent_expects() {
+    fn exec_request_path_has_the_format_that_the_node_agent_expects() {
         let pod = json!({"metadata": {"namespace": "a", "name": "b"}});
         let pairs = [
             ("command".to_owned(), "sh -c".to_owned()),
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn boolean_parameters_are_normalized_for_the_agent() {
+    fn boolean_exec_and_log_parameters_are_normalized_for_the_node_agent() {
         let text = |pairs: Vec<(String, String)>| {
             Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}")))
         };

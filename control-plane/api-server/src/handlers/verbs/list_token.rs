@@ -1,6 +1,7 @@
-//! The `continue` token of a list: the revision that the pages show and where the next one begins.
+//! The `continue` token of a paginated list. It holds the revision at which all pages are read, and the key at which the next page begins.
 //!
-//! The format is Kubernetes' own (base64 of a small JSON object), so that a token outlives the server that gave it.
+//! The format is the same as in Kubernetes (base64 of a small JSON object), so that a token stays valid after the server that issued it has
+//! stopped.
 
 use api_machinery::Status;
 use base64::Engine;

@@ -118,8 +118,8 @@ pub(crate) async fn patch_object(
     update_object(core, cx, resource, path, change, dry_run).await
 }
 
-/// Rejects a patched custom resource that has lost its `kind` or `apiVersion`. Upstream's decoder notices the former, and only its
-/// registry the latter, which is why the two errors differ.
+/// Rejects a patched custom resource that has lost its `kind` or `apiVersion`. The two errors differ because upstream detects a missing
+/// `kind` in its decoder, but a missing `apiVersion` only later, in its registry.
 fn require_type_meta(patched: &Value) -> Result<(), Status> {
     let lacks = |field: &str| patched[field].is_null() || patched[field].as_str() == Some("");
     if lacks("kind") {
@@ -192,7 +192,8 @@ impl Patch {
         invalid_patch(shown, why)
     }
 
-    /// Builds the error of [`Patch::invalid`] for a patch of `current`. It applies the patch again, since decoding changes the result.
+    /// Builds the error of [`Patch::invalid`] for a patch whose result is not a valid object. The patch is applied to `current` again to
+    /// get that result, because decoding has modified the first result.
     fn refuse(&self, resource: &Resource, current: &Value, why: &str) -> Status {
         self.invalid(&self.apply(resource, current).unwrap_or_default(), why)
     }

@@ -74,8 +74,8 @@ impl UpdatePath {
 type Make<'a> = &'a (dyn Fn(&Value) -> Result<Value, Status> + Send + Sync);
 type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
 
-/// A function that computes the new object from the current one, both in the served version. It is called again after a conflict, and after
-/// the version conversions that it needs for `managedFields` have become available.
+/// A function that computes an updated object from the current one, both in the served API version. It may be called several times: again
+/// after a write conflict, and again after a conversion webhook has converted the object to the API versions that its `managedFields` need.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
     /// A change whose result does not depend on the parts of the stored object that are left as JSON text (see [`Unparsed`]).
@@ -445,7 +445,8 @@ async fn validated(
     Ok((kept.or(attributes.object).unwrap_or_default(), settled))
 }
 
-/// Prepares and validates the object by the rules of `path`. The client gets the warnings even if the object is rejected.
+/// Prepares and validates an updated object. `path` selects the rules, such as those for the whole object or those for its status. The
+/// client gets the validation warnings even if the object is rejected.
 fn prepared(
     cx: &Context,
     resource: &Resource,

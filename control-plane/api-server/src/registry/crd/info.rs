@@ -25,7 +25,7 @@ pub(crate) struct CrdInfo {
     pub cache: Arc<KindCache>,
     /// Whether the CRD's objects would be stored under a built-in kind's key prefix. Such a CRD is not served.
     pub is_reserved: bool,
-    /// The versions that are served, the preferred one first; none before its names are accepted.
+    /// The resource of each served version of the CRD, with the preferred version first. It is empty until the CRD's names are accepted.
     pub served: Vec<Arc<Resource>>,
     /// The resource in its storage version, which is not necessarily served.
     pub stored: Option<Arc<Resource>>,

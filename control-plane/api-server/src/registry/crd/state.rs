@@ -78,11 +78,12 @@ impl CrdState {
         }
     }
 
-    /// Catches up with the latest CRDs after a write failed because its CRD had changed.
+    /// Waits until the registry reflects the latest CRDs. It is called after the write of a custom resource has failed because its CRD had
+    /// changed.
     ///
     /// # Errors
     ///
-    /// Returns a server timeout if the resource is no longer the one that the request was prepared for.
+    /// Returns a server timeout if the CRD's change has replaced `resource`, the API resource for which the request was prepared.
     pub async fn refresh(
         &self,
         registry: &Registry,

@@ -279,8 +279,9 @@ impl View {
             .send_modify(|progress| progress.changed = Some(revision));
     }
 
-    /// Converts objects, retrying for as long as the webhook fails and notifying waiting requests of each failure. Returns `None` if one of
-    /// the objects has changed meanwhile, perhaps because it could not be converted.
+    /// Converts objects with the conversion webhook. It retries for as long as the webhook fails, and notifies waiting requests of each
+    /// failure. Returns `None` if one of the objects has changed between attempts, for example because a user has fixed the object that
+    /// could not be converted.
     async fn convert_with_retries(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
         let is_newest = |object: &Arc<CachedObject>| {
             let newest = self.source.get(&object.key);

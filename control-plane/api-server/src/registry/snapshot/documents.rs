@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_documents_are_built_once_and_cached() {
+    fn discovery_and_openapi_documents_are_built_only_once_if_they_fit_the_cache() {
         let documents = Documents::default();
         let made = std::cell::Cell::new(0);
         let ask_at = |state: u64, name: &str, bytes: usize| {

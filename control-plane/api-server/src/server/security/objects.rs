@@ -119,8 +119,8 @@ fn config_map(namespace: &str, name: &str, data: Value) -> Value {
     })
 }
 
-/// Ensures the ConfigMap that records since when the use of legacy service account tokens is tracked. Tokens that stay unused for long
-/// enough may be deleted.
+/// Creates or repairs the ConfigMap that records the date on which tracking of the use of legacy service account tokens began. Tokens that
+/// stay unused for long enough may be deleted.
 async fn ensure_token_tracking(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
     let (namespace, name) = (
         "kube-system",

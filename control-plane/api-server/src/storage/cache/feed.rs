@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_removed_once_it_has_no_objects_history_or_users() {
+    fn watch_cache_of_a_custom_resource_is_removed_once_it_has_no_objects_history_or_users() {
         let caches = Caches::new(Arc::new(MemoryStore::default()), &KindTable::builtin());
         let prefix = custom_prefix("example.com", "widgets");
         let key = Bytes::from(format!("{prefix}a"));
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn first_reader_of_a_key_prefix_sees_the_objects_already_stored_under_it() {
+    async fn watch_cache_of_a_new_key_prefix_has_the_objects_stored_before_its_first_read() {
         let store = MemoryStore::default();
         put(&store, "/registry/example.com/widgets/before").await;
         let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::builtin()));

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_json_can_be_read_without_kind_and_api_version_whatever_their_stored_position() {
+    fn cached_json_starts_with_kind_and_api_version_wherever_the_stored_value_has_them() {
         for stored in [
             r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{}}"#,
             r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{}}"#,
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_resource_version_is_ignored() {
+    fn cached_object_ignores_a_resource_version_inside_the_stored_value() {
         let pod = object(r#"{"metadata":{"name":"b","resourceVersion":"1"}}"#, 7);
         assert_eq!(
             *pod.json(),
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_not_an_object_is_rejected() {
+    fn watch_cache_rejects_a_stored_value_that_is_not_a_json_object_with_metadata() {
         for value in ["", "null", "{}", r#"{"metadata":1}"#, "k8s\0abc"] {
             assert!(
                 with_resource_version(value.as_bytes(), 1).is_none(),

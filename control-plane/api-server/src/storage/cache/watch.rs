@@ -1,4 +1,5 @@
-//! The reading side of a watch: the existing objects, then the changes, and nothing outside its scope.
+//! The receiving end of a watch on the watch cache. It yields the existing objects and then the changes, limited to the objects that the
+//! watch selects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -176,7 +176,8 @@ impl EncryptedStore {
         Err(StoreError::Unavailable(why.into()))
     }
 
-    /// Drops the data keys that only the history before `revision`, now compacted, needed.
+    /// Removes the old data encryption keys that were needed only to decrypt revisions before `revision`. It is called after those
+    /// revisions have been compacted.
     async fn forget_keys(&self, revision: Revision) -> Result<(), EncryptionError> {
         let unused = |ring: &KeyRing| ring.keys.iter().any(|k| k.unused_since.is_some());
         if !unused(&self.ring()) {

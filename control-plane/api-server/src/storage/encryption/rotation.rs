@@ -94,7 +94,8 @@ impl EncryptedStore {
         self.status().await
     }
 
-    /// Re-encrypts all values that are not encrypted under the ring's first key. Returns a revision at which all values are.
+    /// Re-encrypts all values that are not encrypted under the ring's primary key. Returns a store revision at which every value is
+    /// encrypted under that key.
     async fn rewrite(&self, ring: &KeyRing) -> Result<Revision, EncryptionError> {
         // Whatever is written after this revision is bound to this ring, or a newer one.
         let at = self.inner().read_index().await?;

@@ -142,7 +142,7 @@ async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
 }
 
 #[tokio::test]
-async fn an_interrupted_rotation_is_completed_by_the_next() {
+async fn an_interrupted_encryption_key_rotation_is_completed_by_the_next_rotation() {
     let master = master().await;
     put(&master.encrypted, SECRET, "{\"a\":1}").await;
     let ring = master.encrypted.refresh().await.expect("ring");
@@ -220,7 +220,7 @@ async fn opening_a_store_without_its_root_key_fails() {
 }
 
 #[tokio::test]
-async fn the_root_key_is_rotated_by_editing_its_file() {
+async fn root_encryption_key_can_be_replaced_by_editing_its_file_and_rotating() {
     let master = master().await;
     put(&master.encrypted, SECRET, "{\"a\":1}").await;
     let path = master.directory.path().join("encryption.key");

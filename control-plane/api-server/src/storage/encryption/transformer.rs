@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_decrypts_under_its_own_storage_key_only() {
+    fn encrypted_value_can_be_decrypted_only_for_the_storage_key_that_it_was_written_to() {
         let key = AesGcmKey::random("key1".into());
         let encrypted = key.encrypt(b"/registry/secrets/a/b", b"plain");
         assert!(encrypted.starts_with(b"k8s:enc:aesgcm:v1:key1:"));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encrypted_format_matches_upstream() {
+    fn values_encrypted_in_the_upstream_aesgcm_format_can_be_decrypted() {
         // By another implementation: the key 00..1f, the nonce 00..0b, then ciphertext and tag.
         let secret: [u8; 32] = std::array::from_fn(|i| i as u8);
         let key = AesGcmKey::new("k".into(), secret);

@@ -103,7 +103,7 @@ mod tests {
         /// Checks that a client gets only the keys within its request's namespace and name, whatever start key it sends. Also checks that a
         /// membership test, the bounds for the cache and the range for the store all select the same keys.
         #[test]
-        fn contains_bounds_and_store_range_of_a_key_scope_all_select_the_same_keys(
+        fn key_range_selects_the_same_keys_in_membership_tests_cache_scans_and_store_reads(
             keys in prop::collection::btree_set("[a-b.0-]{1,3}/[a-b.0-]{1,3}", 0..40),
             namespace in "[a-b.0-]{0,3}",
             name in proptest::option::of("[a-b.0-]{1,3}"),

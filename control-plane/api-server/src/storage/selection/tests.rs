@@ -1,4 +1,4 @@
-//! Tests that compiled selectors match the same objects as the plain ones.
+//! Tests that compiled label and field selectors match the same objects as evaluating the selectors term by term.
 
 use api_machinery::KindTable;
 use auth::RequestInfo;
@@ -69,7 +69,7 @@ proptest! {
     }
 
     #[test]
-    fn compiled_selectors_match_the_same_objects_as_plain_ones(
+    fn compiled_label_and_field_selectors_match_the_same_objects_as_uncompiled_ones(
         labels in prop::collection::vec(prop::sample::select(&LABEL_TERMS[..]), 0..5),
         fields in prop::collection::vec(prop::sample::select(&FIELD_TERMS[..]), 0..4),
         a in prop::option::of(prop::sample::select(vec!["", "1", "2", "7", "10", "x"])),

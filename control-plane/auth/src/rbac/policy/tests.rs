@@ -98,7 +98,7 @@ fn the_default_rbac_roles_grant_each_kind_of_user_only_its_intended_permissions(
 }
 
 #[test]
-fn bindings_apply_in_their_namespace_and_changes_take_effect_at_once() {
+fn role_bindings_apply_only_in_their_namespace_and_changes_take_effect_at_once() {
     let (objects, rbac) = cluster();
     let jane = user("jane", &[]);
     assert!(!rbac.decide(&jane, &pods("list", "a")).is_allowed());
@@ -166,7 +166,7 @@ fn changing_one_binding_keeps_the_other_bindings_of_its_subjects() {
 }
 
 #[test]
-fn a_change_reindexes_only_the_changed_object() {
+fn rbac_authorizer_reindexes_only_the_role_or_binding_that_has_changed() {
     let (objects, rbac) = cluster();
     let role = RoleRef::deserialize(&view_binding("", "", Value::Null)["roleRef"]).expect("a role");
     let before = rbac.rules_of(&role, "").expect("a default role");

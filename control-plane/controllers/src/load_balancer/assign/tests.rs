@@ -115,7 +115,7 @@ fn service_keeps_the_pool_address_that_it_already_has() {
 }
 
 #[test]
-fn a_pool_address_is_shared_only_by_compatible_services_that_request_it() {
+fn load_balancer_pool_address_is_shared_only_by_compatible_services_that_request_it() {
     check(
         true,
         &[
@@ -132,7 +132,7 @@ fn a_pool_address_is_shared_only_by_compatible_services_that_request_it() {
 }
 
 #[test]
-fn services_share_an_ip_only_if_their_ports_differ_however_the_ip_is_spelled() {
+fn load_balancer_services_share_an_ip_in_any_notation_only_if_their_ports_differ() {
     check(
         true,
         &[
@@ -165,7 +165,7 @@ fn editing_a_service_does_not_give_its_address_to_an_older_service() {
 }
 
 #[test]
-fn node_external_ip_replaces_its_internal_ip_in_the_status_if_its_proxy_serves_both() {
+fn load_balancer_status_omits_a_nodes_internal_ip_if_it_has_an_external_ip_and_serves_both() {
     let mut supply = supply(false);
     let node = supply.nodes.get_mut("a").unwrap();
     (node.external, node.serves_unlisted) = (vec![ip("203.0.113.7")], true);

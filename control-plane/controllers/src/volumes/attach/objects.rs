@@ -279,7 +279,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_recreated_on_another_node_queues_both_the_old_and_the_new_node() {
+    fn attach_detach_controller_queues_both_nodes_when_a_pod_is_recreated_on_another_node() {
         let pod = |uid: &str, node: &str, phase: &str| -> Arc<Pod> {
             let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
             let pod = json!({"metadata": {"uid": uid}, "status": {"phase": phase},

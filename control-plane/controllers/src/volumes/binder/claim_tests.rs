@@ -51,7 +51,7 @@ fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
 }
 
 #[test]
-fn a_once_bound_claim_is_rebound_only_to_its_own_volume_and_is_otherwise_lost() {
+fn previously_bound_pvc_becomes_lost_unless_it_can_be_bound_to_its_own_volume_again() {
     let check = |name: Option<&str>, reference: Option<Value>, expect: &str| {
         let claim = claim(json!({"volumeName": name}), &[storage::BIND_COMPLETED]);
         let named = reference.map(|reference| volume("v", json!({"claimRef": reference})));
@@ -96,7 +96,7 @@ fn a_claim_may_request_a_specific_volume_by_name() {
 }
 
 #[test]
-fn a_claim_gets_the_volume_with_the_fewest_extra_modes_and_least_capacity() {
+fn pvc_gets_the_smallest_volume_among_those_with_the_fewest_extra_access_modes() {
     let many = json!({"accessModes": ["ReadWriteOnce", "ReadWriteMany"]});
     let large = json!({"capacity": {"storage": "9Gi"}});
     let view = View {
@@ -329,7 +329,7 @@ fn claim_is_not_bound_to_a_volume_of_another_class_or_mode_even_if_it_names_the_
 }
 
 #[test]
-fn an_interrupted_binding_is_completed_with_the_same_volume() {
+fn interrupted_pvc_binding_is_completed_with_the_same_volume() {
     let check = |uid: &str, expect: &str| {
         let reference = json!({"namespace": "ns", "name": "c", "uid": uid});
         let spec = json!({"claimRef": reference, "capacity": {"storage": "9Gi"}});

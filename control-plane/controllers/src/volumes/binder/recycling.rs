@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn only_live_pods_of_the_deleted_claim_delay_recycling() {
+    fn volume_recycling_waits_only_for_active_pods_that_use_the_deleted_claim() {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (phase, deleted, claim_exists, expect) in [
             ("Running", None, false, "ns/p"),

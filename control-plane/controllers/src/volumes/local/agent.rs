@@ -183,7 +183,7 @@ mod tests {
     use api_machinery::Reason;
 
     #[test]
-    fn only_node_specific_errors_allow_trying_another_node() {
+    fn local_volume_provisioner_tries_another_node_only_after_an_error_specific_to_one_node() {
         let check = |ready: &str, code: u16, expect: (bool, &str)| {
             let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": null});
             let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [condition]}});

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_without_a_selected_node_goes_to_the_node_with_the_most_capacity() {
+    fn local_volume_of_a_claim_without_a_selected_node_goes_to_the_node_with_the_most_free_space() {
         let node = |name: &str, zone: &str, free_bytes: &str| {
             let node = json!({
                 "metadata": {"name": name, "labels": {"zone": zone}, "annotations": {"local.xebec.io/room": free_bytes}},

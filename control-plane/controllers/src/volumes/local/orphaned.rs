@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_volumes_without_a_persistent_volume_are_reported_as_orphaned() {
+    fn local_volumes_on_a_node_are_reported_as_orphaned_only_if_they_have_no_pv_object() {
         let known = HashSet::from(["pvc-1"]);
         assert_eq!(warning("", &known), None);
         assert_eq!(warning("pvc-1=default/a", &known), None);

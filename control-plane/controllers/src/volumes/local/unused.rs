@@ -1,5 +1,6 @@
-//! Deletes volumes that a node created but that the cluster does not know: a leader went down before it wrote the PersistentVolume, or a
-//! node timed out and the claim went elsewhere. Agents list only volumes that no pod ever used, so no data can be lost.
+//! Deletes local volumes that a node has created but that have no PersistentVolume. That happens if the leader went down before it wrote
+//! the PersistentVolume, or if the node timed out and the claim was provisioned on another node. Agents list only volumes that no pod has
+//! ever used, so no data can be lost.
 
 use std::sync::Arc;
 

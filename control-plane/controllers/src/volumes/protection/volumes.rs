@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_finalizer_is_added_only_to_a_volume_that_is_not_deleted() {
+    fn pv_protection_finalizer_is_added_only_to_a_volume_that_is_not_being_deleted() {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (deleted, finalizer, expect) in [
             (None, "other", true),

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_serialize_as_upstream_does_and_round_trip() {
+    fn hpa_metrics_convert_to_the_upstream_v1_annotation_format_and_back() {
         for (of, metric, expect) in [
             (
                 Section::Spec,

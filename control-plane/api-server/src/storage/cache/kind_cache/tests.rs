@@ -115,7 +115,7 @@ fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
 }
 
 #[test]
-fn reader_gets_the_objects_changed_since_a_revision_or_falls_back_to_a_full_list() {
+fn watch_cache_returns_the_objects_changed_since_a_revision_or_falls_back_to_a_full_list() {
     let cache = KindCache::new(
         "/registry/secrets/".into(),
         Layout::Whole,
@@ -191,7 +191,7 @@ fn woken(scope: Scope, states: &[Value]) -> String {
 }
 
 #[test]
-fn watcher_is_not_woken_for_changes_outside_its_selectors_unless_the_object_is_large() {
+fn watcher_is_woken_for_a_change_that_its_selectors_exclude_only_if_the_object_is_large() {
     let secret = |app: &str, secret_type: &str, bytes: usize| {
         let metadata = json!({"labels": {"app": app}, "annotations": {"a": "x".repeat(bytes)}});
         json!({"metadata": metadata, "type": secret_type})

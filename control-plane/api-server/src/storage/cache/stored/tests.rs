@@ -88,7 +88,7 @@ fn sent(mut watch: Watch) -> Vec<Bytes> {
 }
 
 #[tokio::test]
-async fn all_cache_layouts_return_the_same_results() {
+async fn watch_cache_gives_the_same_results_with_whole_objects_a_node_index_or_only_keys() {
     let (store, table) = (MemoryStore::default(), KindTable::builtin());
     let mut random = StdRng::seed_from_u64(1);
     // So many that the start loads objects, and does not only replay changes.

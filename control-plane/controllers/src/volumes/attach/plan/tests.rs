@@ -79,7 +79,7 @@ fn check(view: NodeState, expect: &str) {
 }
 
 #[test]
-fn a_needed_volume_is_attached_and_reported() {
+fn volume_that_a_pod_needs_is_attached_and_then_listed_in_the_node_status() {
     check(view(node("True", false, false), true, None), "attach");
     check(view(json!(null), true, None), "");
     check(
@@ -204,7 +204,7 @@ fn a_volume_is_detached_when_it_is_unmounted_or_its_node_is_lost() {
 }
 
 #[test]
-fn an_attachment_that_is_being_deleted_is_left_alone() {
+fn attach_detach_controller_does_nothing_for_a_volume_attachment_that_is_being_deleted() {
     let mut going = attached();
     going["metadata"]["deletionTimestamp"] = json!(NOW);
     check(view(node("True", true, false), false, Some(going)), "");
