@@ -31,7 +31,7 @@ pub struct ControlPlaneConfig {
     pub advertise_address: IpAddr,
     /// The name of this machine's node, for its certificates.
     pub node_name: String,
-    /// The cluster's address ranges and network, as they change.
+    /// A receiver of the cluster's current settings, such as its address ranges and its network.
     pub settings: watch::Receiver<ClusterSettings>,
     /// The API server's limits on concurrent requests.
     pub inflight: api_server::InflightLimits,
@@ -55,7 +55,7 @@ pub struct ControlPlaneConfig {
     pub controllers: ControllerList,
     /// The scheduler's configuration.
     pub scheduler: scheduler::Configuration,
-    /// Whether the built-in local storage is enabled, which gives claims disks on the nodes without anything being installed.
+    /// Whether the built-in local storage is enabled. It provisions volumes on the nodes' disks, without a driver having to be installed.
     pub local_storage: bool,
     /// Settings of the HorizontalPodAutoscaler controller.
     pub autoscaling: AutoscalingOptions,

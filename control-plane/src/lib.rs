@@ -1,4 +1,5 @@
-//! control-plane: API server, scheduler and controllers, put together. It knows the datastore as `api_server::Store` only.
+//! control-plane: combines the API server, the scheduler and the controllers. This crate reaches the datastore only through the trait
+//! `api_server::Store`.
 //!
 //! Upstream: `pkg/controlplane`.
 

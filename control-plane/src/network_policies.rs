@@ -1,7 +1,7 @@
-//! The route from which nodes learn NetworkPolicies, and the labels and addresses of the pods that these select.
+//! The HTTP route that streams NetworkPolicies to nodes, together with the labels and addresses of the pods that the policies select.
 //!
-//! Nodes may not read other nodes' pods, so every master sends them records without specs. All of a master's nodes share one set of
-//! watches and one encoding of each change. The watches run only while a node listens.
+//! Nodes may not read other nodes' pods, so each master sends its nodes pod records that have no spec. All nodes that are connected to a
+//! master share one set of watches, and each change is encoded only once. The watches run only while at least one node is connected.
 
 mod source;
 
@@ -113,7 +113,7 @@ struct Feed {
     lines: broadcast::Sender<Bytes>,
     /// The size of each batch of NetworkPolicy updates that at least one node has not read yet, the newest batch first.
     sizes: VecDeque<usize>,
-    /// The cached encoding of the whole state. It is cleared when the state changes.
+    /// The cached encoding of the full NetworkPolicy state, which a node gets when it subscribes. It is cleared when the state changes.
     snapshot: Option<Bytes>,
 }
 

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_patches_apply_and_invalid_ones_are_rejected() {
+    fn json_patches_and_merge_patches_are_applied_and_invalid_json_patches_are_rejected() {
         let object = json!({"a": {"b": 1}, "c": [1, 2]});
         let patch = JsonPatch::parse(
             br#"[{"op":"test","path":"/a/b","value":1},{"op":"add","path":"/c/-","value":3}]"#,

@@ -90,7 +90,7 @@ pub fn members(object: &[u8]) -> Members<'_> {
     Members { scanner, open }
 }
 
-/// The raw items of a list. Ends at the first thing that is not well-formed.
+/// Iterates over the items of a JSON list, each as raw JSON. Stops at the first malformed input.
 pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut scanner = Scanner { json: list, at: 0 };
     let mut separator = b'[';
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn scanner_finds_values_by_path() {
+    fn json_scanner_finds_values_by_path() {
         let json = r#"{"a":{"x":"}\"","b":[1,{"c":2}], "d" : true},"e":-1.5e3,"f":"g"}"#;
         check(json, &["a", "x"], Some(r#""}\"""#));
         check(json, &["a", "b"], Some(r#"[1,{"c":2}]"#));
@@ -275,7 +275,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn scanner_agrees_with_a_json_parser(key in "[a-z\"\\\\{}]{0,6}", text in ".{0,12}", n in any::<i64>()) {
+        fn json_scanner_finds_the_same_values_as_a_full_parser(key in "[a-z\"\\\\{}]{0,6}", text in ".{0,12}", n in any::<i64>()) {
             let value = json!({"first": {"z": [text.clone(), {"q": n}]}, key.clone(): {"inner": text.clone(), "n": n}});
             let json = value.to_string();
             let inner: Value = serde_json::from_slice(find(json.as_bytes(), &["first", "z"]).expect("found")).expect("json");
@@ -304,7 +304,7 @@ mod tests {
         }
 
         #[test]
-        fn scanner_never_panics(json in "[\\[\\]{}\",:\\\\a1 ]{0,40}") {
+        fn json_scanner_never_panics_on_malformed_input(json in "[\\[\\]{}\",:\\\\a1 ]{0,40}") {
             let _ = members(json.as_bytes()).count();
             let _ = metadata_start(json.as_bytes());
             let _ = find(json.as_bytes(), &["a", "a"]);

@@ -239,7 +239,8 @@ pub struct Schema {
     definitions: Box<[Definition]>,
     lists: Box<[List]>,
     maps: Box<[Map]>,
-    /// The definition of each group, version and kind, sorted. A kind may be served by several groups (DeleteOptions).
+    /// Each group, version and kind with the ID of its type definition, sorted. One kind, such as `DeleteOptions`, may be served by several
+    /// groups.
     kinds: Box<[(DefinitionKind, TypeId)]>,
 }
 

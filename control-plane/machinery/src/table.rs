@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_has_a_cell_for_every_column() {
+    fn table_rows_of_every_kind_have_one_cell_for_each_column() {
         let empty = json!({"metadata": {"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"}});
         for kind in KindTable::all().iter() {
             let columns = columns_of(kind);

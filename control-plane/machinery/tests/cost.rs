@@ -218,7 +218,7 @@ fn memory_and_time_of_an_expensive_json_patch_stay_bounded() {
 }
 
 #[test]
-fn cost_of_parsing_a_text_is_linear_in_its_length() {
+fn cost_of_parsing_a_quantity_or_a_selector_is_linear_in_its_length() {
     let texts: [Make<String>; 8] = [
         ("digits", |n| "9".repeat(n)),
         ("a fraction", |n| format!("0.{}1Ki", "0".repeat(n))),

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pem_label_of_the_client_key_names_its_algorithm() {
+    fn client_key_in_a_kubeconfig_has_the_pem_label_ec_private_key() {
         let pair = KeyPairPem {
             certificate: String::new(),
             key: rcgen::KeyPair::generate().expect("a key").serialize_pem(),

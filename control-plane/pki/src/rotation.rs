@@ -23,7 +23,8 @@ const CA_KEY: &str = "ca.key";
 pub(super) const CA_CROSS: &str = "ca-cross.crt";
 /// The file of the old CA's key, with which a rotation can be reverted.
 const CA_FORMER_KEY: &str = "ca-former.key";
-/// The file of the CAs that are no longer trusted. They are kept because permanent tokens identify the cluster by them.
+/// The file of the CAs that are no longer trusted. They are kept because a join token that never expires identifies the cluster by the CA
+/// that it had when the token was created.
 pub const CA_RETIRED: &str = "ca-retired.crt";
 const TOKEN_KEY: &str = "sa.key";
 const TOKEN_PUBLIC_KEYS: &str = "sa.pub";

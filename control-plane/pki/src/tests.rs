@@ -366,7 +366,7 @@ async fn running_server_presents_its_renewed_certificate() {
 }
 
 #[test]
-fn the_summary_of_a_request_has_its_subject_and_names() {
+fn parsing_a_certificate_signing_request_returns_its_subject_and_alternative_names() {
     let key = rcgen::KeyPair::generate().expect("key");
     let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned(), "192.0.2.9".to_owned()])
         .expect("params");

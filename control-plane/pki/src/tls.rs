@@ -28,7 +28,7 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// The current certificate, for serving or as a client.
+/// A TLS certificate with its key that can be replaced while it is in use, as a server's or a client's certificate.
 #[derive(Clone, Debug)]
 pub(super) struct LiveCertificate(Arc<ArcSwap<CertifiedKey>>);
 

@@ -77,7 +77,7 @@ impl Shared {
         done.map_or(Err(None), |done| done.map_err(Some))
     }
 
-    /// Returns the handle of the pod's scheduler profile.
+    /// Returns the API clients and plugin arguments of the pod's scheduler profile.
     pub fn handle_for(&self, pod: &PodInfo) -> &Handle {
         let name = pod.spec().and_then(|s| s.scheduler_name.as_deref());
         let own = self.by_profile.get(name.unwrap_or(DEFAULT_NAME));

@@ -29,7 +29,7 @@ use crate::workloads::Workloads;
 /// A pod and the name of the node that it is counted on.
 type Placed = (Arc<PodInfo>, String);
 
-/// A pod and its node in the label index. Entries are identified by the pod's pointer address.
+/// An entry in the index of pods by label: a pod and its node. Entries are compared by the address of the pod's `Arc`.
 #[derive(Clone, Debug)]
 struct Indexed(Arc<PodInfo>, NodeId);
 

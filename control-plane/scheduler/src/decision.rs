@@ -34,8 +34,10 @@ pub struct Failure {
     pub task: Option<Task>,
 }
 
-/// Finds the best node for the pod, and returns it with the next `start`. `start` rotates the order in which nodes are evaluated, so that
-/// every node gets its turn: among equal scores, and in a large cluster, where not every node is evaluated for every pod.
+/// Finds the best node for the pod. Returns the node's name and the value of `start` for the next call.
+///
+/// `start` is the position at which the evaluation of nodes begins. It advances so that the same nodes are not always chosen when scores
+/// are equal, or in a large cluster, where not every node is evaluated for every pod.
 pub fn schedule(
     cycle: Cycle<'_>,
     profile: &Profile,

@@ -1,4 +1,4 @@
-//! Feeds kinds other than nodes and pods into the scheduler's cache.
+//! Feeds the changes of objects other than nodes and pods into the scheduler's cache.
 //!
 //! Upstream: `pkg/scheduler/eventhandlers.go`.
 

@@ -18,7 +18,7 @@ pub struct Filters<'a> {
     rows: Vec<(&'static Filter, NodeFilter<'a>)>,
     /// The number of filters at the start of `rows` that read only the pod and the one node under test, and nothing else in the cluster.
     local: usize,
-    /// If set, the only nodes that can be feasible.
+    /// If set, the names of the only nodes on which the pod may fit, as restricted by the PreFilter plugins.
     pub only: Option<BTreeSet<String>>,
     /// The names of the filters whose PreFilter restricted the set of nodes.
     pub narrowed_by: BTreeSet<&'static str>,

@@ -204,7 +204,7 @@ pub struct Reserve {
 /// The result of a PostFilter plugin, which tries to make an unschedulable pod fit by preempting pods or by deallocating a ResourceClaim.
 #[derive(Default)]
 pub struct PostFilterResult {
-    /// The text appended to the reasons in the failure message. It may be empty.
+    /// The text that is appended to the message which says why the pod fits on no node. It may be empty.
     pub message: String,
     /// The node that the pod is nominated for.
     pub nominated: Option<String>,

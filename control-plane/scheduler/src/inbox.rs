@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn thread_blocked_in_apply_until_applies_queued_changes_but_does_not_answer_a_ping() {
+    fn scheduler_inbox_applies_changes_but_answers_no_ping_while_its_owner_awaits_a_future() {
         let (inbox, seen) = (Inbox::new(0_usize), Cell::new(0));
         let mut ping = pin!(inbox.ping());
         for _ in 0..2 * BACKLOG {

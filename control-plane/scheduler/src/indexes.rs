@@ -21,7 +21,7 @@ const GROUPS_LIMIT: usize = 1024;
 /// A set of pods, defined by namespaces and selectors, that is counted per node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Group {
-    /// The namespaces and selectors that a pod must all match. There is at least one.
+    /// The pairs of namespaces and label selector that define this group of pods. A pod must match all of them. There is at least one pair.
     pub terms: Vec<(Scope, Selector)>,
     /// Whether terminating pods are included in the group.
     pub with_terminating: bool,

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_pods_wait_for_a_backoff_that_grows() {
+    fn backoff_of_a_pod_grows_with_each_failed_scheduling_attempt() {
         let (mut queue, mut now) = (Queue::default(), Instant::now());
         queue.add(pod("a", 0), now);
         for seconds in [1, 2, 4, 8, 10, 10] {

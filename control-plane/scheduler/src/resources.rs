@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_request_is_the_larger_of_its_needs_during_initialization_and_after_it() {
+    fn pod_resource_request_is_the_larger_of_its_init_phase_and_its_running_phase() {
         let container = |cpu: &str, memory: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}});
         check(
             json!({"containers": [container("100m", "1Ki"), container("1", "1Ki")]}),

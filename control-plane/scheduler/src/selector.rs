@@ -93,7 +93,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn selectors_match_labels() {
+    fn scheduler_label_selectors_match_only_the_labels_that_satisfy_them() {
         let labels = Labels::from([("app".into(), "x".into()), ("tier".into(), "db".into())]);
         let check = |selector: Value, expect: bool| {
             let selector: Option<LabelSelector> = serde_json::from_value(selector).unwrap();

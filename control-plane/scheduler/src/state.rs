@@ -181,8 +181,8 @@ impl State {
     }
 }
 
-/// Returns the failure for an attempt that panicked. Only that attempt fails, because a restarted scheduler would hit the same pod first,
-/// again and again.
+/// Returns the failure for a scheduling attempt that panicked. The panic fails only that attempt and does not restart the scheduler,
+/// because a restarted scheduler would try the same pod first and panic again.
 fn panicked() -> Box<Failure> {
     let mut failure = Box::<Failure>::default();
     failure.error.aborted =

@@ -28,7 +28,7 @@ pub(super) struct Source {
     backend: Arc<dyn Backend>,
     state: State,
     budget: Budget,
-    /// The merged watch streams. There are none until the first drain.
+    /// The merged watch streams of the objects that NetworkPolicy enforcement needs. There are none until `drain` is first called.
     watches: SelectAll<BoxStream<'static, (Parse, RawEvent)>>,
     /// The event that [`Self::ready`] has taken from the watches and that is not applied yet.
     next: Option<(Parse, RawEvent)>,

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_have_the_types_of_their_columns() {
+    fn crd_printer_column_cells_have_the_type_that_their_column_declares() {
         let column =
             |name: &str, ty: &str, path: &str| json!({"name": name, "type": ty, "jsonPath": path});
         let columns = Columns::new(&[

@@ -60,7 +60,7 @@ pub enum Conversion {
     Webhook(Arc<Value>),
 }
 
-/// One stored CRD. Made once per change of the CRD and shared.
+/// A parsed CustomResourceDefinition. It is built once for each change of the stored CRD, and then shared.
 #[derive(Debug)]
 pub struct Crd {
     /// The CRD's name, such as `widgets.example.org`.

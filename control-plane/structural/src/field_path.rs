@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_paths_resolve_to_their_schemas() {
+    fn field_paths_in_a_crd_resolve_to_the_schemas_of_their_fields() {
         let schema = json!({"properties": {
             "a": {"type": "string"},
             "m": {"additionalProperties": {"type": "integer"}},

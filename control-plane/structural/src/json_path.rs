@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_recursive_descents_terminate() {
+    fn json_path_with_many_recursive_descents_terminates() {
         let wide = json!({"a": (0..2000).map(|n| json!({"a": [n]})).collect::<Vec<_>>()});
         let path = JsonPath::parse("..a..a..a..a..a..a").expect("valid");
         assert_eq!(path.find(&wide).map(|found| found.len()).unwrap_or(0), 0);

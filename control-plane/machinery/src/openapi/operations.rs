@@ -502,7 +502,8 @@ pub(super) fn resources(version: GroupVersion<'_>) -> (String, Value) {
     (format!("/{}/", version.path()), operation)
 }
 
-/// Builds the only path of an OpenAPI document that does not belong to a group version: `api`, `apis`, `apis/GROUP` or `version`.
+/// Builds the OpenAPI path for `api`, `apis`, `apis/GROUP` or `version`. These endpoints belong to no group version, and each has an
+/// OpenAPI document with just this one path.
 pub(super) fn discovery(parts: &[&str]) -> (String, Value) {
     let (definition, id, tag) = match parts {
         ["api"] => (

@@ -74,7 +74,7 @@ mod tests {
     use crate::patch::JsonPatch;
 
     #[test]
-    fn negative_indices_count_from_the_end_in_every_operation() {
+    fn negative_list_indices_count_from_the_end_in_every_json_patch_operation() {
         let object = json!({"a": [1, 2, [3, 4]], "-1": []});
         let step = |op: &str, from: &str, path: &str| json!({"op": op, "from": from, "path": path, "value": 4});
         for (operation, expect) in [

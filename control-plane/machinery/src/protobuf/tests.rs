@@ -40,7 +40,7 @@ fn golden_objects(version: KubernetesVersion) -> Vec<(String, Vec<u8>, Vec<u8>)>
 }
 
 #[test]
-fn golden_objects_match_in_json_and_protobuf() {
+fn upstreams_golden_objects_are_the_same_in_json_and_protobuf() {
     for version in KubernetesVersion::SUPPORTED {
         features::set(Features::of(version));
         compare_golden_objects(version);
@@ -151,7 +151,7 @@ fn malformed_protobuf_is_rejected() {
 
 proptest! {
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_as_protobuf_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let framed = [&PROTOBUF_MAGIC[..], &[0x12, bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8], &bytes].concat();
         let _ = decode_protobuf(Schema::global(), &framed, ("v1", "Pod"));
     }
@@ -301,7 +301,7 @@ fn round_trip_every_type(schema: &'static Schema) {
 }
 
 #[test]
-fn values_of_the_wrong_type_are_encoded_as_absent() {
+fn protobuf_encoding_treats_json_values_of_the_wrong_type_as_absent() {
     let wrong = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": [], "status": 5,
         "spec": {"containers": [7, {"name": 1, "ports": [{"containerPort": 1.5}, {"containerPort": 5_000_000_000_i64}]}],
@@ -322,7 +322,7 @@ fn values_of_the_wrong_type_are_encoded_as_absent() {
 }
 
 #[test]
-fn metadata_can_be_read_alone_from_an_encoded_object() {
+fn metadata_of_a_protobuf_object_can_be_decoded_without_the_rest_of_the_object() {
     for (api_version, kind) in [
         ("v1", "ConfigMap"),
         ("example.com/v1", "Widget"),

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writer_builds_messages_back_to_front() {
+    fn protobuf_writer_builds_a_message_from_its_last_byte_to_its_first() {
         let mut out = Writer::with_capacity(3);
         out.number(2, u64::MAX);
         out.field(1, b"text");

@@ -24,7 +24,8 @@ use scalar::GoType;
 pub use scalar::value_name;
 
 /// The maximum number of empty fields that decoding may add to one object. They are added because upstream's Go types always serialize
-/// them. Real objects get a few per container or endpoint, but a list of `{}` would grow two hundred times.
+/// them. Real objects get a few per container or endpoint, but a list of empty objects (`{}`) could otherwise grow to two hundred times its
+/// size.
 const MAX_ADDED_FIELDS: usize = 50_000;
 
 /// Whether a decoded value is a complete object or a partial one.
@@ -37,14 +38,15 @@ pub enum Form {
     Partial,
 }
 
-/// Decodes `value` as the type `id`.
+/// Decodes `value` in place as the type `id`.
 ///
-/// Unknown fields are removed and reported; whether they are ignored, warned of or rejected is the caller's
-/// `fieldValidation`. Field names are case-sensitive. Times are brought to UTC, quantities to their canonical text.
-/// Duplicate fields are found by [`super::parse_json`].
+/// Unknown fields are removed and returned. The caller decides by the request's `fieldValidation` whether they are ignored, cause warnings
+/// or are rejected. Field names are case-sensitive. Times are converted to UTC, and quantities to their canonical text. Duplicate fields
+/// are found by [`super::parse_json`].
 ///
 /// # Errors
-/// The first value of a wrong type, with the message of upstream's decoder; the value is then half-decoded.
+///
+/// Fails at the first value of a wrong type, with the message of upstream's decoder. `value` is then only partly decoded.
 pub fn decode(
     schema: &Schema,
     id: TypeId,

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parser_reports_duplicate_fields() {
+    fn json_parser_reports_duplicate_fields() {
         for (text, expect) in [
             (r#"{"a":1,"b":{"a":2}}"#, vec![]),
             (

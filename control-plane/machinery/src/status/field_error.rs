@@ -76,8 +76,8 @@ impl FieldErrorType {
     }
 }
 
-/// The text with which an error displays a rejected value. A list or object is formatted from a borrowed value, so that the part which is
-/// cut off from the text is never copied.
+/// The text that a validation error shows for the rejected value. A long value is truncated. A list or object is formatted by reference, so
+/// the part that is cut off is never copied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShownValue(String);
 
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregate_message_drops_duplicates() {
+    fn combined_message_of_several_field_errors_omits_duplicates() {
         let path = FieldPath::root("a");
         let error = FieldError::required(&path, "");
         assert_eq!(

@@ -6,7 +6,8 @@ use std::ops::Deref;
 
 use super::{FieldError, FieldErrorType};
 
-/// The total size of the errors that are kept, which is enough for some hundreds. The response contains each error twice.
+/// The limit on the total size of the validation errors that are kept for one object, in bytes. It is enough for several hundred errors.
+/// The response contains each error twice.
 const MAX_REPORTED_BYTES: usize = 256 * 1024;
 
 /// A list of errors that stops growing when it is long enough; its last entry then says that there are more.
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_oversized_error_is_still_reported_in_truncated_form() {
+    fn a_single_oversized_field_error_is_still_reported_in_truncated_form() {
         let long = "x".repeat(10_000_000);
         let mut errors = FieldErrors::new();
         errors.push(FieldError::invalid(

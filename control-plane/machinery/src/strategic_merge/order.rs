@@ -65,7 +65,8 @@ impl<'a> Elements<'a> {
         ranks
     }
 
-    /// Orders a merged list by the patch's order first and the server's second.
+    /// Orders a list after a strategic merge. Elements that the patch mentions follow `patch_order`, and the others follow `server_order`,
+    /// their order in the stored object.
     pub(super) fn arrange(
         self,
         merged: Vec<Value>,

@@ -54,7 +54,7 @@ fn strategic_merge_patch_merges_maps_and_deletes_keys_that_are_null() {
 }
 
 #[test]
-fn lists_merge_by_key() {
+fn strategic_merge_patch_merges_list_elements_by_their_merge_key() {
     let original = json!({"containers": [{"name": "a", "image": "1", "env": [{"name": "X", "value": "1"}]}, {"name": "b", "image": "1"}]});
     check(
         original.clone(),
@@ -127,7 +127,7 @@ fn list_elements_that_the_patch_does_not_mention_keep_their_relative_order() {
 }
 
 #[test]
-fn lists_of_scalars_merge_as_ordered_sets() {
+fn strategic_merge_patch_merges_lists_of_scalars_as_ordered_sets() {
     let finalizers = |list: Value| json!({"metadata": list});
     for (original, patch, expect) in [
         (
@@ -155,7 +155,7 @@ fn lists_of_scalars_merge_as_ordered_sets() {
 }
 
 #[test]
-fn retain_keys_clears_the_unlisted_fields() {
+fn retain_keys_directive_of_a_strategic_merge_patch_clears_the_unlisted_fields() {
     let deployment = |strategy: Value| json!({"spec": {"strategy": strategy}});
     let found = merge(
         "apps/v1/Deployment",
@@ -223,7 +223,7 @@ fn strategic_merge_errors_match_upstream() {
 proptest! {
     /// Checks that applying a patch twice gives the same result as applying it once, and that the result contains the patch's element.
     #[test]
-    fn merging_is_idempotent(original in "[a-f]{0,6}", patch in "[a-f]{0,6}", image in "[xy]") {
+    fn strategic_merge_patch_is_idempotent(original in "[a-f]{0,6}", patch in "[a-f]{0,6}", image in "[xy]") {
         let named = |names: &str, image: &str| {
             let mut seen = String::new();
             let unique = names.chars().filter(|c| !seen.contains(*c) && { seen.push(*c); true });

@@ -115,7 +115,7 @@ fn fields_of_a_disabled_feature_are_dropped_if_the_old_object_uses_only_another_
 }
 
 #[test]
-fn fields_missing_from_a_kubernetes_version_are_reported_unless_server_set_or_at_defaults() {
+fn fields_that_a_kubernetes_version_lacks_are_reported_unless_server_set_or_defaulted() {
     let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes (1)"}]);
     let policy = object(

@@ -13,7 +13,7 @@ use crate::profile::Profile;
 
 const MULTI_POINT: &str = "multiPoint";
 
-/// Extension points that a file may name.
+/// The names of the extension points that a scheduler configuration file may use.
 const POINTS: &[&str] = &[
     "preEnqueue",
     "queueSort",

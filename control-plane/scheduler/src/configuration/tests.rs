@@ -11,7 +11,7 @@ fn parse(text: &str) -> Result<Configuration, String> {
 }
 
 #[test]
-fn configuration_enables_disables_and_weights_plugins() {
+fn scheduler_configuration_can_enable_and_disable_plugins_and_set_their_weights() {
     let text = r"
 clientConnection: {kubeconfig: /etc/kubernetes/scheduler.conf}
 profiles:
@@ -58,7 +58,7 @@ profiles:
 }
 
 #[test]
-fn plugin_arguments_reach_their_plugins() {
+fn plugin_arguments_are_read_from_the_scheduler_configuration() {
     let text = r"
 percentageOfNodesToScore: 30
 podInitialBackoffSeconds: 2

@@ -12,7 +12,8 @@ use super::*;
 use crate::Configuration;
 use crate::state::{Decision, State};
 
-/// Serves `responses` one after the other, null as status 500. Returns its URL, and the path and body of each request.
+/// Starts a mock extender that answers with `responses` one after the other. A null response is sent with the HTTP status 500. Returns the
+/// server's URL, and a channel that receives the path and body of each request.
 fn serve(responses: Vec<Value>) -> (String, mpsc::Receiver<(String, Value)>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/gpu/", listener.local_addr().expect("an address"));
@@ -97,7 +98,7 @@ impl Fixture {
 }
 
 #[test]
-fn an_extender_filters_and_scores_the_nodes_for_its_pods() {
+fn scheduler_extender_filters_and_scores_nodes_only_for_the_pods_that_it_manages() {
     let extender = json!({"filterVerb": "filter", "prioritizeVerb": "score", "weight": 1, "nodeCacheCapable": true});
     let responses = [
         json!({"nodenames": ["b", "c"]}),

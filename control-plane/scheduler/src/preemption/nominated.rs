@@ -52,7 +52,8 @@ impl Nominator {
         self.nodes.get(key).map(String::as_str)
     }
 
-    /// Returns the pods of equal or higher priority that are nominated for the node. `pod` must not take their resources.
+    /// Returns the other pods that are nominated for the node and whose priority is at least that of `pod`. The resources that they need
+    /// there are not available to `pod`.
     pub fn ahead_of(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let there = self.by_node.get(node).into_iter().flatten();
         let ahead = there.filter(|(key, p)| **key != pod.key && p.priority >= pod.priority);

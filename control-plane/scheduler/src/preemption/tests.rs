@@ -185,7 +185,7 @@ fn preemption_chooses_the_node_with_the_lowest_priority_and_fewest_victims() {
 }
 
 #[test]
-fn tie_goes_to_the_node_whose_most_important_victim_started_last() {
+fn preemption_breaks_ties_by_the_node_whose_most_important_victim_started_last() {
     let pods = [
         "1.1 mid 2 @2",
         "1.2 mid 2 @2",
@@ -257,7 +257,7 @@ fn preemption_respects_disruption_budgets_where_possible() {
 }
 
 #[test]
-fn pods_that_block_the_preemptors_anti_affinity_or_topology_spread_are_preempted() {
+fn pods_are_preempted_to_satisfy_the_anti_affinity_or_topology_spread_of_a_pending_pod() {
     let anti_affinity =
         json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
     let anti_affinity = json!({"spec": {"affinity": {"podAntiAffinity":

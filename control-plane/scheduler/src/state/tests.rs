@@ -85,7 +85,7 @@ fn equivalent_pods_get_the_same_failure_message_until_the_cluster_changes() {
 }
 
 #[test]
-fn failure_message_counts_the_nodes_for_each_reason() {
+fn unschedulable_pod_message_counts_the_nodes_for_each_reason() {
     let tainted = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
     let nodes = [
         node("a", "1", json!({"spec": {"unschedulable": true}})),
@@ -265,7 +265,7 @@ fn pods_of_one_service_are_spread_by_default() {
 }
 
 #[test]
-fn nodes_that_have_the_image_are_preferred() {
+fn scheduler_prefers_nodes_that_already_have_the_pods_image() {
     let images = json!([{"names": ["example.com/db:latest"], "sizeBytes": 900 << 20}]);
     let nodes = [
         node("a", "4", json!({})),
@@ -277,7 +277,7 @@ fn nodes_that_have_the_image_are_preferred() {
 }
 
 #[test]
-fn cached_results_for_a_node_are_invalidated_when_it_changes() {
+fn cached_scheduling_results_for_a_node_are_invalidated_when_the_node_changes() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let mut state = state(&nodes);
     for name in ["1", "2"] {
@@ -357,7 +357,7 @@ fn topology_domains_of_removed_nodes_do_not_accumulate() {
 }
 
 #[test]
-fn filters_ignore_the_pods_that_were_removed_from_a_trial_copy_of_a_node() {
+fn scheduler_filters_ignore_pods_whose_removal_from_a_node_is_simulated() {
     let hostname = "kubernetes.io/hostname";
     let selector = json!({"matchLabels": {"app": "x"}});
     let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":

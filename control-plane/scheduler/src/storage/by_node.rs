@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_by_node_labels_finds_the_objects_that_the_node_may_reach() {
+    fn storage_index_finds_the_objects_whose_node_selector_may_match_a_nodes_labels() {
         let within = |label: &str, values: &[&str]| json!({"matchExpressions": [{"key": label, "operator": "In", "values": values}]});
         let terms = |terms: Value| json!({"nodeSelectorTerms": terms});
         let selectors = [

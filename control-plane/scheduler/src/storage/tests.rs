@@ -196,7 +196,7 @@ fn pod_with_a_bound_claim_is_placed_where_its_volume_is() {
 }
 
 #[test]
-fn unbound_claim_gets_a_free_volume_on_the_node_that_has_one() {
+fn pod_with_an_unbound_claim_is_scheduled_to_a_node_with_a_suitable_free_volume() {
     let waiting = || claim("c", "static", json!({}));
     let none = "2 node(s) didn't find available persistent volumes to bind";
     rejects([waiting()], none);

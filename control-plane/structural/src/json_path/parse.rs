@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{JsonPath, Step};
 
-/// The maximum nesting depth of paths, which nest in filters.
+/// The maximum nesting depth of a JSONPath. Paths nest because a filter contains further paths.
 const MAX_DEPTH: u32 = 16;
 
 impl JsonPath {

@@ -46,8 +46,8 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 
 #[derive(Default)]
 struct Positions {
-    /// The decoding errors that have not been located in the JSON document yet, as indexes into the list of errors. The key is the
-    /// field's path and its occurrence, because a duplicate field appears twice.
+    /// The unknown-field and duplicate-field errors whose position in the JSON document has not been found yet, as indexes into the list of
+    /// errors. Each key is a field's path and the number of its occurrence, because a duplicate field appears twice at the same path.
     expected: HashMap<(String, u8), usize>,
     /// For each error, by index, its rank when the errors are sorted by their position in the document.
     order: Vec<usize>,

@@ -1,4 +1,5 @@
-//! Lists the devices that satisfy a request on its own: they are selected, free, tolerated and large enough.
+//! Lists the devices that could satisfy one request of a ResourceClaim, without regard to the other requests. Such a device matches the
+//! request's selectors, is free, has only tolerated taints, and has enough capacity.
 
 use std::collections::HashMap;
 

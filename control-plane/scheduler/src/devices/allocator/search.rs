@@ -115,8 +115,8 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Picks the `missing` devices from the candidates at index `from` and later. Earlier ones need no retry, because the order of picks
-    /// does not matter.
+    /// Chooses `missing` more devices for the request at index `at`, from its candidates at index `from` and later. Earlier candidates are
+    /// not tried again, because the order in which devices are chosen does not matter.
     fn devices(
         &mut self,
         at: usize,

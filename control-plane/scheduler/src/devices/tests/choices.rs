@@ -36,7 +36,7 @@ async fn cel_selectors_choose_devices_and_an_evaluation_error_fails_the_pods_sch
 }
 
 #[tokio::test]
-async fn constraints_make_the_device_search_backtrack() {
+async fn device_allocation_backtracks_to_satisfy_match_and_distinct_attribute_constraints() {
     let mut world = World::new();
     world.slice("s", on_numa(&[0, 1, 1, 0, 0, 2]));
     let requests = [
@@ -55,7 +55,7 @@ async fn constraints_make_the_device_search_backtrack() {
 }
 
 #[tokio::test]
-async fn allocation_mode_all_needs_a_complete_pool_of_free_devices_unless_admin_access_shares_them()
+async fn claim_for_all_devices_needs_a_complete_pool_and_either_only_free_devices_or_admin_access()
 {
     let mut world = World::new();
     let all = only(json!({"allocationMode": "All"}));
@@ -88,7 +88,7 @@ async fn allocation_mode_all_needs_a_complete_pool_of_free_devices_unless_admin_
 }
 
 #[tokio::test]
-async fn first_available_uses_the_first_subrequest_that_fits_a_node_and_records_only_its_config() {
+async fn device_claim_gets_its_first_satisfiable_subrequest_and_only_that_subrequests_config() {
     let mut world = World::new();
     let opaque = json!({"driver": "example.com", "parameters": {}});
     world.class("gpu", json!({"config": [{"opaque": opaque}]}));

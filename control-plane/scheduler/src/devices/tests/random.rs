@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The number of exclusive devices on each node, which is also the capacity of the one device that both nodes share.
+/// The number of devices on each node of the test cluster that only one claim at a time may use.
 const DEVICES: usize = 2;
 const CAPACITY: i64 = 3;
 
@@ -22,7 +22,7 @@ enum Step {
     Settle,
     /// The informer delivers this many pending changes.
     See(usize),
-    /// The controller deallocates a claim.
+    /// The ResourceClaim controller deallocates a claim.
     Deallocate(usize),
     NewLeader,
 }

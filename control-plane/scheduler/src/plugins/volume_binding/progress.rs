@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn provisioning_succeeds_only_with_a_volume_for_the_selected_node() {
+    fn wait_for_volume_provisioning_succeeds_only_with_a_volume_for_the_selected_node() {
         let selected = |node: &str| json!({SELECTED_NODE: node});
         let bound = json!({SELECTED_NODE: "n", "pv.kubernetes.io/bind-completed": "yes"});
         let here = || Some(volume("12", json!({"nodeAffinity": on("n")})));

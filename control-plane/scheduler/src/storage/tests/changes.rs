@@ -5,7 +5,7 @@ use super::*;
 use crate::storage::changes::Requeue;
 
 #[test]
-fn an_assumed_volume_goes_to_no_other_pod_until_it_is_unreserved() {
+fn volume_reserved_by_the_scheduler_goes_to_no_other_claim_until_it_is_released() {
     let claims = ["c", "d"].map(|name| claim(name, "static", json!({})));
     let mut scheduler = Scheduler::new(claims.into_iter().chain([volume("v", "a", json!({}))]));
     let (first, second) = (pod("first", &["c"]), pod("second", &["d"]));
@@ -91,7 +91,7 @@ fn storage_change_requeues_the_pods_that_it_may_make_schedulable() {
 }
 
 #[test]
-fn pods_are_tracked_as_waiters_of_their_claims_until_they_are_scheduled() {
+fn scheduler_indexes_pods_by_their_volume_claims_only_until_they_are_scheduled() {
     let mut waiters = Waiters::default();
     let change = |node: &str| {
         let pod = pod("p", &["c"]).pod.as_ref().clone();

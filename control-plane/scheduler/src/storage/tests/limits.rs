@@ -97,7 +97,7 @@ fn node_gets_no_more_volumes_than_the_limit_of_the_csi_driver() {
 }
 
 #[test]
-fn a_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
+fn a_csi_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"preventPodSchedulingIfMissing": true}});
     let objects = [claim("c", "dynamic", json!({})), driver];

@@ -180,7 +180,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn random_steps_never_bind_two_claims_to_one_volume_or_leak_an_assumed_binding(
+    fn volume_scheduling_never_binds_two_claims_to_one_volume_or_leaks_a_reservation(
         steps in proptest::collection::vec((0u8..8, 0usize..64), 1..120)
     ) {
         let mut world = World::new();
