@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn scale_reads_and_writes_the_replica_count() {
+    fn scale_subresource_reads_and_writes_the_replica_count_of_a_custom_resource() {
         let mut object = json!({
             "metadata": {"name": "one", "uid": "u"},
             "spec": {"replicas": 2},
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_values_at_the_scale_paths_are_rejected() {
+    fn custom_resource_with_invalid_values_at_its_scale_subresource_paths_is_rejected() {
         let mut errors = FieldErrors::new();
         let object = json!({"spec": {"replicas": -1}, "status": "x"});
         scale().check_spec(&object, &mut errors);

@@ -76,8 +76,8 @@ impl Schema {
         cel::Resource(self.node())
     }
 
-    /// Brings an object from a client into its stored form: decodes its metadata, prunes unknown fields and meaningless nulls, and applies
-    /// defaults. Returns the pruned fields, for `fieldValidation`.
+    /// Brings an object from a client into its stored form: decodes its metadata, prunes unknown fields and the nulls of fields that are
+    /// neither nullable nor have a default, and applies defaults. Returns the pruned unknown fields, for `fieldValidation`.
     ///
     /// # Errors
     ///

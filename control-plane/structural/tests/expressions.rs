@@ -128,7 +128,7 @@ fn violated_cel_rules_are_reported() {
 }
 
 #[test]
-fn transition_rules_can_compare_with_the_old_value() {
+fn cel_transition_rules_of_a_crd_can_compare_a_field_with_its_old_value() {
     let crd = Crd::new(&crd(&properties()));
     let version = crd.version("v1").expect("v1");
     let items = |first: &str, second: &str| json!({"list": [{"k": first, "v": first}, {"k": second, "v": "y"}]});

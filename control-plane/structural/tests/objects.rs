@@ -33,7 +33,7 @@ fn object(spec: &Value) -> Value {
 }
 
 #[test]
-fn unknown_fields_are_pruned_and_defaults_applied() {
+fn unknown_fields_of_a_custom_resource_are_pruned_and_its_defaults_are_applied() {
     let known = json!({"type": "object", "properties": {"k": {"type": "integer", "default": 6}}});
     let crd = crd(&json!({
         "a": {"type": "string", "default": "x"},
@@ -104,7 +104,7 @@ fn unknown_fields_are_pruned_and_defaults_applied() {
 }
 
 #[test]
-fn conversion_to_another_version_applies_no_defaults() {
+fn converting_a_custom_resource_to_another_version_applies_no_defaults() {
     let crd = crd(&json!({"a": {"type": "string"}, "b": {"type": "string", "default": "x"}}));
     let (first, second) = (
         crd.version("v1").expect("v1"),
@@ -200,7 +200,7 @@ fn wrong_others() -> Cases {
 }
 
 #[test]
-fn invalid_values_are_reported_with_upstream_messages() {
+fn invalid_custom_resource_values_are_reported_with_the_same_messages_as_upstream() {
     let keyed = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
     let crd = crd(&json!({
         "set": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"},

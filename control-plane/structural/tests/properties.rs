@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn an_empty_object_passes_validation_after_defaults_are_applied(schema in schemas()) {
+    fn an_empty_custom_resource_passes_validation_after_defaults_are_applied(schema in schemas()) {
         let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
         let crd = Crd::new(&object);
         let version = crd.storage_version().expect("v1");
@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn no_stored_schema_causes_a_panic(schema in keywords(), spec in values()) {
+    fn no_schema_in_a_stored_crd_causes_a_panic(schema in keywords(), spec in values()) {
         let object = crd(schema);
         let (mut created, mut updated) = (FieldErrors::new(), FieldErrors::new());
         validate_crd(&object, &mut created);

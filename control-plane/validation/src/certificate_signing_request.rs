@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn approval_or_denial_cannot_be_changed() {
+    fn approval_or_denial_of_a_certificate_signing_request_cannot_be_changed() {
         let errors = |new: &[&str], old: &[&str]| {
             let (new, old) = (request(new, ""), request(old, ""));
             let mut errors = Errors::new();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn status_update_can_neither_approve_a_request_nor_replace_its_certificate() {
+    fn status_update_can_neither_approve_a_csr_nor_replace_its_certificate() {
         let now = Timestamp::UNIX_EPOCH;
         let errors = |mut new: Value, old: &Value| {
             CertificateSigningRequest.prepare_status_update(&mut new, old, now);

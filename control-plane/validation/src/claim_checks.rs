@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claim_specs_are_validated() {
+    fn persistent_volume_claim_specs_are_validated() {
         const SIZE: &str = "spec.resources[storage]";
         let spec = |field: &str, value: Value| {
             let mut spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn signer_of_a_bundle_is_immutable() {
+    fn signer_of_a_cluster_trust_bundle_is_immutable() {
         let [old, new] = ["a.io/b", ""].map(|signer| bundle("a.io:b:c", signer, "unchanged"));
         assert_eq!(
             updated(&ClusterTrustBundle, new, &old),

@@ -38,7 +38,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn revision_data_must_be_an_object_and_is_immutable() {
+    fn controller_revision_data_must_be_an_object_and_is_immutable() {
         let revision = |data: Value| json!({"revision": 1, "data": data});
         let good = revision(json!({"spec": {}}));
         assert_eq!(created(&ControllerRevision, good.clone()), [""; 0]);

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn job_level_defaults_are_not_applied_to_the_job_template() {
+    fn job_template_of_a_cron_job_gets_pod_defaults_but_no_default_completions() {
         let kept = stored(&CronJob, cron_job(json!({})));
         let spec = &kept["spec"]["jobTemplate"]["spec"];
         assert_eq!(spec.field(&["completions"]), None);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_may_keep_its_time_zone_prefix_in_an_update_but_gets_a_warning() {
+    fn cron_job_update_may_keep_a_time_zone_prefix_in_the_schedule_but_gets_a_warning() {
         let old = cron_job(json!({"schedule": "TZ=UTC 0 0 * * *"}));
         let new = cron_job(json!({"schedule": "TZ=UTC 0 1 * * *"}));
         assert_eq!(updated(&CronJob, new.clone(), &old), [""; 0]);

@@ -106,8 +106,8 @@ impl RestStrategy for EndpointSlice {
 /// The field in which an older API version gave an endpoint's topology.
 const TOPOLOGY: &str = "deprecatedTopology";
 
-/// Removes an endpoint's `deprecatedTopology`, which only the old API version may write. Its host name becomes `nodeName` if that is a
-/// known node.
+/// Removes an endpoint's `deprecatedTopology`, which only the old API version may write. If the host name in that field is one of
+/// `known_nodes`, it becomes the endpoint's `nodeName`, unless that is already set.
 fn forget_topology(endpoint: &mut Value, known_nodes: &HashSet<&str>) {
     let node = endpoint.text(&[TOPOLOGY, HOSTNAME]).to_owned();
     let is_name = !node.is_empty() && dns_subdomain_errors(&node).is_empty();

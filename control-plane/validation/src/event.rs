@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_the_new_api_must_name_their_reporter() {
+    fn events_with_missing_or_invalid_fields_are_rejected_in_the_events_k8s_io_api() {
         assert_eq!(created(&StrictEvent, new_event()), [""; 0]);
         for (field, value, expect) in [
             ("action", json!(""), "action: Required value"),

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_must_set_exactly_the_field_that_matches_its_kind() {
+    fn flow_schema_subject_must_set_exactly_the_field_that_matches_its_kind() {
         let urls = json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz"]}]);
         for (subject, expected) in [
             (json!({"kind": "User", "user": {"name": "a"}}), ""),

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rollout_amounts_must_be_numbers_or_percentages() {
+    fn max_surge_and_max_unavailable_values_must_be_numbers_or_percentages() {
         for (value, zero, expect) in [
             (json!(3), false, ""),
             (json!("0%"), true, ""),

@@ -1,9 +1,9 @@
 //! validation: defaulting and validation of the built-in kinds, and their REST strategies.
 //!
-//! The API server handles every kind alike. Where Kubernetes treats a kind specially, that kind has a file here that implements
-//! [`RestStrategy`] and a row in `TABLE`; every method's default is what most kinds do. `strategy_options.rs` has what is a mere
-//! setting, and `subresources.rs` the subresources that change a part of their object. Nothing here does I/O, reads a clock or
-//! knows the server.
+//! The API server handles every kind alike. A kind that Kubernetes treats specially has a file here that implements [`RestStrategy`], and a
+//! row in `TABLE`. The trait's default methods do what most kinds need. Differences that need no code are options in `strategy_options.rs`,
+//! and `subresources.rs` lists the subresources that change a part of their object. This crate does no I/O, reads no clock, and does not
+//! depend on the API server.
 //!
 //! Upstream: `pkg/apis`, `pkg/registry`, `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_types_are_defaulted_from_the_rules() {
+    fn policy_types_of_a_network_policy_are_defaulted_from_its_rules() {
         let types = |object: Value| stored(&NetworkPolicy, object)["spec"]["policyTypes"].clone();
         assert_eq!(types(policy(json!({}))), json!(["Ingress"]));
         let egress = json!({"metadata": {"name": "p"}, "spec": {"egress": [{}]}});

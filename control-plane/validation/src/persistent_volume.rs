@@ -131,7 +131,8 @@ fn whole_spec(object: &Value, errors: &mut Errors) {
     volume_spec(spec, Some(object.name()), &FieldPath::root("spec"), errors);
 }
 
-/// Checks that a volume's source has not changed. Only the Secret for expansion may be set later.
+/// Checks that a PersistentVolume's source has not changed. The only exception is that a CSI volume's `controllerExpandSecretRef` may be
+/// set if it was unset.
 fn fixed_source(object: &Value, old: &Value, errors: &mut Errors) {
     const SECRET: [&str; 2] = ["csi", "controllerExpandSecretRef"];
     let sources = |object: &Value| {
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn last_phase_transition_time_changes_with_the_phase() {
+    fn last_phase_transition_time_of_a_persistent_volume_changes_with_its_phase() {
         let status = |phase: &str, time: Option<&str>| json!({"status": {"phase": phase, "lastPhaseTransitionTime": time}});
         let old = status("Available", Some("2026-01-01T00:00:00Z"));
         for (mut new, time) in [

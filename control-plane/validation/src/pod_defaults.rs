@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_level_resources_fix_defaulting_gate_moves_their_defaulting_to_pod_creation() {
+    fn pod_level_resources_are_defaulted_at_creation_not_decoding_if_the_gate_is_on() {
         features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
         let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
         let stated = json!({"requests": {"cpu": "3"}});

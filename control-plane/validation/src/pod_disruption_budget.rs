@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn deprecated_v1beta1_selector_term_is_removed_unless_it_is_the_only_term_of_the_selector() {
+    fn disruption_budget_selector_drops_the_v1beta1_marker_term_unless_it_is_the_only_term() {
         let term = |key: &str| json!({"key": key, "operator": "Exists"});
         let kept = |terms: Value| {
             let object = budget(json!({"selector": {"matchExpressions": terms}}));

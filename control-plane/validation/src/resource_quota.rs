@@ -33,7 +33,7 @@ const SCOPES: [(&str, &[&str]); 7] = [
         &["persistentvolumeclaims", "requests.storage"],
     ),
 ];
-/// The scopes that select objects by the name of a class. Every other scope simply applies to an object or does not.
+/// The ResourceQuota scopes that select objects by the name of their class. All other scopes take no values.
 const NAMED: [&str; 2] = ["PriorityClass", "VolumeAttributesClass"];
 const CONFLICTING_SCOPES: [[&str; 2]; 2] = [
     ["BestEffort", "NotBestEffort"],

@@ -149,7 +149,7 @@ mod tests {
     use crate::check::{created, stored, updated};
 
     #[test]
-    fn string_data_is_encoded_into_data() {
+    fn string_data_of_a_secret_is_base64_encoded_into_its_data() {
         let object = stored(
             &Secret,
             json!({"metadata": {}, "data": {"a": "eA=="}, "stringData": {"a": "y", "b": "z"}}),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_types_require_their_keys() {
+    fn secret_must_have_the_data_keys_that_its_type_requires() {
         const REDACTED: &str = "Invalid value: \"<secret contents redacted>\"";
         for (kind, data, expected) in [
             (

@@ -48,7 +48,7 @@ mod tests {
     use crate::check::stored;
 
     #[test]
-    fn secret_references_keep_only_their_name() {
+    fn secret_references_of_a_service_account_keep_only_their_name() {
         let object =
             json!({"metadata": {"name": "a"}, "secrets": [{"name": "s", "namespace": "other"}]});
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Limits that Kubernetes does not have, for the parts of objects whose cost multiplies with nodes, pods or each other.
-//! `docs/tenants.md` lists them.
+//! Size limits that Xebec adds to those of Kubernetes. They apply to the parts of objects whose cost is multiplied by the number of nodes,
+//! by the number of pods, or by the size of other such parts. `docs/tenants.md` lists them.
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt};
 use serde_json::Value;

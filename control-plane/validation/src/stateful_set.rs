@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn max_unavailable_is_defaulted_only_when_its_feature_gate_is_on() {
+    fn stateful_set_max_unavailable_is_defaulted_only_when_its_feature_gate_is_on() {
         for (is_on, expected) in [(false, None), (true, Some(1))] {
             features::set(features::current().with(Gate::MaxUnavailableStatefulSet, is_on));
             let object = stored(&StatefulSet, set(json!({})));

@@ -36,7 +36,7 @@ mod tests {
     use crate::ADMISSION;
 
     #[test]
-    fn static_manifest_suffix_is_reserved_in_the_admission_group_while_its_gate_is_on() {
+    fn static_k8s_io_name_suffix_is_reserved_for_admission_manifests_if_the_gate_is_on() {
         for (is_on, group, name, fails, warns) in [
             (true, ADMISSION, "a.static.k8s.io", true, true),
             (false, ADMISSION, "a.static.k8s.io", false, true),

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn class_parameters_are_immutable() {
+    fn parameters_of_storage_classes_and_volume_attributes_classes_are_immutable() {
         let old = json!({"provisioner": "p", "driverName": "p", "parameters": {"a": "b"}});
         let mut new = old.clone();
         new["parameters"]["a"] = json!("c");

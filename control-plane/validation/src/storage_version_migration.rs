@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn outcome_and_resource_version_of_a_migration_cannot_change_once_they_are_set() {
+    fn outcome_and_resource_version_of_a_storage_version_migration_are_final_once_set() {
         let status = |version: &str, kinds: &[&str]| {
             let condition = |kind| json!({"type": kind, "status": "True", "reason": "A", "lastTransitionTime": "2026-01-01T00:00:00Z"});
             let conditions: Vec<Value> = kinds.iter().map(condition).collect();

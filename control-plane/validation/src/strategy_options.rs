@@ -375,8 +375,8 @@ pub fn strategy_options_for(group: &str, plural: &str) -> &'static StrategyOptio
         .map_or(&PLAIN, |(_, _, strategy)| strategy)
 }
 
-/// Returns how many times upstream validates an object's metadata in an update: twice for every kind, and again in the strategies of most.
-/// Each time adds the same causes to the response.
+/// Returns how many times upstream validates the metadata of an object of this resource in an update. It does so twice for every kind, and
+/// most kinds' strategies do so again. Each validation adds the same errors to the response.
 pub fn metadata_checks(plural: &str) -> usize {
     const ONCE_MORE: [&str; 29] = [
         "cronjobs",

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_table_entry_names_a_subresource_of_the_same_kind_as_its_parent() {
+    fn subresources_that_update_part_of_an_object_exist_and_have_that_objects_kind() {
         let kinds = KindTable::builtin();
         for part in TABLE {
             let kind = kinds
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn resize_rejects_added_removed_or_reordered_containers() {
+    fn pod_resize_rejects_added_removed_or_reordered_containers() {
         let pod = |names: &[&str]| {
             let containers: Vec<Value> = names
                 .iter()

@@ -61,7 +61,7 @@ fn container_status_may_report_a_uid_above_the_int32_range_since_1_37() {
 }
 
 #[test]
-fn status_update_that_omits_the_claims_of_a_pod_keeps_them() {
+fn since_1_37_pod_status_update_that_omits_resource_claim_statuses_keeps_the_old_ones() {
     let old = json!({"status": {"resourceClaimStatuses": [{"name": "kept"}]}});
     let claims = || {
         let mut pod = json!({"status": {}});
@@ -89,7 +89,7 @@ fn pod_with_cap_sys_admin_and_no_privilege_escalation_is_rejected_on_create_but_
 }
 
 #[test]
-fn autoscaler_may_scale_to_zero() {
+fn autoscaler_may_scale_to_zero_since_1_37() {
     let metric = json!({"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "Value", "value": "1"}}});
     let spec = json!({"minReplicas": 0, "maxReplicas": 1, "metrics": [metric],
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
@@ -103,7 +103,7 @@ fn autoscaler_may_scale_to_zero() {
 }
 
 #[test]
-fn since_1_37_errors_name_attach_required_and_the_real_length_limit_of_attach_errors() {
+fn errors_about_csi_attach_required_and_attach_error_length_are_corrected_in_1_37() {
     let driver = |attach: bool| json!({"spec": {"attachRequired": attach}});
     let errors = || {
         updated(
@@ -145,7 +145,7 @@ fn negative_capacity_ranges_and_attribute_names_with_two_slashes_are_rejected_si
 }
 
 #[test]
-fn node_selector_of_a_device_must_have_exactly_one_term() {
+fn node_selector_of_a_device_must_have_exactly_one_term_since_1_37() {
     let term = json!({"matchExpressions": [{"key": "a", "operator": "Exists"}]});
     let spec = json!({"driver": "a.io", "perDeviceNodeSelection": true, "pool": {"name": "p", "resourceSliceCount": 1},
         "devices": [{"name": "d", "nodeSelector": {"nodeSelectorTerms": [term, term]}}]});

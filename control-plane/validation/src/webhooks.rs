@@ -23,8 +23,8 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 
-/// The token review and access review resources, each as group and resource. Admission policies and webhooks skip them, because a broken
-/// one would lock everybody out.
+/// The token review and access review resources, each as group and resource. Admission policies skip them, because a broken policy would
+/// lock everybody out. Admission webhooks skip them only if the feature gate `ExcludeAdmissionWebhookVirtualResources` is on.
 const REVIEWS: [(&str, &str); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authentication.k8s.io", "tokenreviews"),
@@ -34,7 +34,8 @@ const REVIEWS: [(&str, &str); 6] = [
     ("authorization.k8s.io", "subjectaccessreviews"),
 ];
 
-/// Returns whether the resource is a review of tokens or permissions, which admission policies and webhooks skip.
+/// Returns whether the resource is a review of tokens or permissions, such as `tokenreviews`. Admission policies always skip these
+/// resources. Admission webhooks skip them only if the feature gate `ExcludeAdmissionWebhookVirtualResources` is on.
 pub fn is_review(group: &str, resource: &str) -> bool {
     REVIEWS.contains(&(group, resource))
 }

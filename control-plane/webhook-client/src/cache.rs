@@ -74,7 +74,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
-    async fn only_unexpired_responses_are_reused() {
+    async fn webhook_cache_reuses_only_successful_responses_that_have_not_expired() {
         let cache = ResponseCache::default();
         let get = |outcome| cache.get("a", std::future::ready(outcome));
         assert_eq!(get(Err(CallError::Timeout)).await, Err(CallError::Timeout));

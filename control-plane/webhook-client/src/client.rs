@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 
 const RESPONSE_BYTES_LIMIT: usize = 1 << 20;
 const GET_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a connection. reqwest divides it among the addresses of a name, so that a silent one does not use up the whole call.
+/// The timeout for opening a connection. reqwest divides it among the addresses of a host name, so that one address that does not respond
+/// cannot use up the time of the whole call.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_CONNECTIONS: usize = 32;
 

@@ -18,8 +18,8 @@ use features::{Features, KubernetesVersion, Switches};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// The cluster's settings as text, keyed by flag name. Lists are joined by commas. A setting that version 0.2 lacks is omitted while it has
-/// its default.
+/// The cluster's settings as text, keyed by flag name. Lists are joined by commas. A setting that was added after Xebec 0.2 is omitted as
+/// long as it has its default value.
 pub type Values = BTreeMap<String, String>;
 
 /// The flag of [`ClusterSettings::cron_time_zone`].

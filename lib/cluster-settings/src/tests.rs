@@ -20,7 +20,7 @@ fn default_settings_are_stored_in_the_same_form_as_in_xebec_0_2() {
 }
 
 #[test]
-fn default_ranges_get_the_ip_families_of_the_given_ranges_and_survive_being_stored() {
+fn unset_cluster_cidrs_default_to_the_ip_families_of_the_given_ones_and_round_trip() {
     #[rustfmt::skip]
     let cases = [
         ("service-cidr=10.96.0.7/12", "10.42.0.0/16 10.96.0.0/12 10.96.0.10"),
@@ -84,7 +84,7 @@ fn invalid_settings_are_rejected_with_the_name_of_their_flag() {
 }
 
 #[test]
-fn restart_applies_only_the_flags_that_changed_since_the_last_start() {
+fn master_restart_applies_only_the_flags_that_changed_since_its_last_start() {
     let (vxlan, routes) = ("network-backend=vxlan", "network-backend=routes");
     let gains = &format!("{BOTH} node-cidr-mask-size-ipv6=80");
     #[rustfmt::skip]

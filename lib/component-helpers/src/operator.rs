@@ -2,7 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/labels`.
 
-/// How a requirement relates its key and values.
+/// The operator of a selector requirement, such as `In` or `Exists`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operator {
     In,

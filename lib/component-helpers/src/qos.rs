@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_class_in_the_status_wins_and_even_empty_pod_level_resources_override_containers() {
+    fn qos_class_is_taken_from_the_status_or_else_from_even_empty_pod_level_resources() {
         let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
         let mut pod = json!({"spec": {"resources": {}, "containers": containers}});
         assert_eq!(pod_qos(&pod), QosClass::BestEffort);

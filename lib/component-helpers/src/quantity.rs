@@ -458,7 +458,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn canonical_form_keeps_the_value_and_is_idempotent(number in 0u32.., point in 0usize..6, suffix in 0usize..17) {
+        fn canonicalizing_a_quantity_keeps_its_value_and_is_idempotent(number in 0u32.., point in 0usize..6, suffix in 0usize..17) {
             let names = DECIMAL.iter().map(|(name, _)| *name).chain(BINARY);
             let suffix = names.clone().nth(suffix).expect("in range");
             let mut digits = number.to_string();
@@ -473,7 +473,7 @@ mod tests {
         }
 
         #[test]
-        fn parsed_amounts_agree_with_arbitrary_precision_arithmetic(
+        fn parsed_quantities_agree_with_arbitrary_precision_arithmetic(
             digits in "[0-9]{1,60}", point in 0usize..60, suffix in 0usize..17, exponent in -60i32..60, written: bool,
             negative: bool,
         ) {

@@ -1,4 +1,4 @@
-//! Whether a pod's `nodeSelector` and required node affinity, or a volume's, match a node.
+//! Checks whether a node matches a pod's `nodeSelector` and required node affinity, or a volume's node affinity.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/scheduling/corev1/nodeaffinity`.
 

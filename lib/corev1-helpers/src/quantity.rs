@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn overflowing_amount_saturates_instead_of_becoming_zero() {
+    fn quantity_that_overflows_an_i64_saturates_instead_of_becoming_zero() {
         for text in ["8Ei", "100E", "1e40"] {
             let quantity = Quantity(text.into());
             assert_eq!(

@@ -74,7 +74,8 @@ fn rewrite(attributes: &mut Vec<Attribute>, signature: &mut Signature, body: Opt
     body.stmts = parse_quote!(::std::boxed::Box::pin(async move #future));
 }
 
-/// Renames the arguments, and returns statements that move them into the future. Like an `async fn`, the future then owns unused ones too.
+/// Renames a method's arguments, and returns statements that move them into the future that the method returns. As with an `async fn`, the
+/// future then also owns the arguments that it does not use.
 fn capture_arguments(signature: &mut Signature) -> Vec<Stmt> {
     let capture = |(index, argument): (usize, &mut FnArg)| -> Vec<Stmt> {
         match argument {
@@ -93,7 +94,8 @@ fn capture_arguments(signature: &mut Signature) -> Vec<Stmt> {
     arguments.flat_map(capture).collect()
 }
 
-/// Gives the lifetime `'call` to the outermost elided lifetimes of a signature. Those inside a reference outlive it anyway.
+/// A syntax visitor that replaces the outermost elided lifetimes of a method's signature with `'call`. Elided lifetimes behind a reference
+/// are left alone, because they outlive that reference anyway.
 struct CallLifetime;
 
 impl VisitMut for CallLifetime {

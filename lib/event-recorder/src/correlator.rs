@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_similar_occurrences_take_ten_writes_and_all_are_counted() {
+    fn a_thousand_similar_events_are_combined_into_ten_writes_and_all_are_counted() {
         let mut correlator = Correlator::new();
         for message in 0..1000 {
             correlator.observe(occurrence(0, message, 1));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_rejects_new_events_but_still_counts_repeats() {
+    fn full_event_queue_rejects_new_events_but_still_counts_repeats() {
         let mut correlator = Correlator::new();
         let mut observe = |object| correlator.observe(occurrence(object, 0, 0));
         assert!((0..PENDING_LIMIT).all(|object| observe(object) != Observed::QueueFull));

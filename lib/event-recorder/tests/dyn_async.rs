@@ -33,7 +33,7 @@ impl Parser for Decimal {
 }
 
 #[test]
-fn methods_borrow_their_arguments_and_coerce_their_results() {
+fn dyn_async_methods_can_borrow_their_arguments_and_coerce_their_results() {
     let parser: &dyn Parser = &Decimal;
     let parse = |text| block_on(parser.parse(text)).map(|value| value.to_string());
     assert_eq!(parse(Some("7")).unwrap(), "7");
@@ -46,7 +46,7 @@ fn methods_borrow_their_arguments_and_coerce_their_results() {
 }
 
 #[test]
-fn a_future_owns_its_unused_arguments_until_it_ends() {
+fn future_of_a_dyn_async_method_owns_its_unused_arguments_until_it_ends() {
     let (parser, argument) = (Arc::new(Decimal), Arc::new(()));
     let owners = || (Arc::strong_count(&parser), Arc::strong_count(&argument));
     let future = Arc::clone(&parser).ignore(Arc::clone(&argument));

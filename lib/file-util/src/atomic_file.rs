@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_draft_leaves_the_file_unchanged_and_does_not_block_later_writes() {
+    fn interrupted_atomic_write_leaves_the_file_unchanged_and_does_not_block_later_ones() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("below/key");
         write_private(&file, "old").unwrap();

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_limit_and_begin_again_after_a_reset() {
+    fn backoff_delays_double_up_to_the_limit_and_begin_again_after_a_reset() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         let delays = [(); 5].map(|()| backoff.next_delay().as_secs());
         assert_eq!(delays, [1, 2, 4, 5, 5]);

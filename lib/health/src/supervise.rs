@@ -1,4 +1,4 @@
-//! Long-running tasks: restarted with backoff when they fail, end or panic, and visible while they are down.
+//! Supervises long-running tasks. A task that fails, ends or panics is restarted with backoff, and its health check fails while it is down.
 
 use std::any::Any;
 use std::fmt::Display;
@@ -90,7 +90,7 @@ mod tests {
     use crate::Health;
 
     #[tokio::test(start_paused = true)]
-    async fn every_way_that_a_task_ends_is_reported_and_followed_by_a_restart() {
+    async fn supervised_task_that_fails_panics_or_returns_is_reported_and_restarted() {
         let (health, stop) = (Health::default(), CancellationToken::new());
         let (mut runs, stopped) = (0, stop.clone());
         let check = health.check("proxy", "see the log");

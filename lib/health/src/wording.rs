@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_that_a_message_includes_is_printed_once() {
+    fn error_cause_that_is_already_part_of_the_error_message_is_printed_only_once() {
         let chains: [(&[&str], &str); 4] = [
             (&["sync", "read a", "denied"], "sync: read a: denied"),
             (&["read a: denied", "denied"], "read a: denied"),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn error_prefixes_are_removed_only_as_whole_words() {
+    fn kube_client_error_prefixes_are_removed_from_messages_only_as_whole_words() {
         let text = "probe: MyServiceError: x; ServiceError: y";
         assert_eq!(without_debug_text(text), "probe: MyServiceError: x; y");
     }

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_updates_lose_no_count_and_series_are_bounded() {
+    fn concurrent_counter_updates_lose_no_count_and_the_number_of_series_is_bounded() {
         static CALLS: CounterVec<1> = Component::Proxy.counter("calls_total", "Calls", ["n"]);
         const THREADS: usize = 4;
         std::thread::scope(|scope| {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_cumulative_and_include_their_bound() {
+    fn histogram_buckets_are_cumulative_and_include_their_upper_bound() {
         static SIZES: HistogramVec<1> = Component::Kubelet.histogram("s", "S", ["a"], &[1.0, 1e6]);
         for value in [1.0, 1.5, 2e6] {
             SIZES.with(["x"]).observe(value);
@@ -173,7 +173,7 @@ s_count{a="x"} 3
     }
 
     #[test]
-    fn dropped_guards_and_collectors_no_longer_count_in_the_metrics() {
+    fn dropping_a_gauge_guard_decrements_it_and_dropping_a_collector_removes_its_metrics() {
         static OPEN: GaugeVec<1> = Component::Scheduler.gauge("open", "Open", ["a"]);
         let guard = OPEN.with(["x"]).track();
         let collector = Component::Scheduler.collect(|page| page.series("more", &[], 2.0, None));

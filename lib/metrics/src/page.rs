@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_escaped() {
+    fn metric_label_values_are_escaped() {
         let mut page = Page::default();
         page.series("a", &[("x", "a\"b\\c\nd"), ("y", "")], 1.5, Some(7));
         assert_eq!(page.finish(), "a{x=\"a\\\"b\\\\c\\nd\",y=\"\"} 1.5 7\n");

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropped_queue_items_are_no_longer_counted() {
+    fn work_queue_metrics_stop_counting_items_that_are_dropped() {
         let queue = QueueMetrics::of_controller("a");
         let items = (queue.queued(), queue.queued().start());
         let state = || (queue.depth.get(), queue.starts.map(|all| all.lock().len()));

@@ -154,7 +154,8 @@ mod tests {
         addresses.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// Returns the address that wins or the error, and the milliseconds until then.
+    /// Simulates connecting to `addresses`. Returns the address that connected first, or else the error message, and the elapsed
+    /// milliseconds.
     async fn race(addresses: &[&str]) -> (String, u128) {
         let open = |address: SocketAddr| async move {
             match address.to_string().as_str() {
@@ -170,13 +171,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_address_delays_the_next_briefly_and_a_refusing_one_not_at_all() {
+    async fn next_address_is_tried_soon_if_a_connect_hangs_and_at_once_if_it_is_refused() {
         assert_eq!(race(&[SILENT, GOOD]).await, (GOOD.to_owned(), 250));
         assert_eq!(race(&[REFUSING, GOOD]).await, (GOOD.to_owned(), 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn error_names_each_of_several_addresses_with_its_cause() {
+    async fn connection_error_names_each_address_that_was_tried_with_its_cause() {
         let both = format!("{SILENT}: connection timed out; {REFUSING}: refused");
         assert_eq!(race(&[SILENT, REFUSING]).await, (both, 5000));
         assert_eq!(race(&[REFUSING]).await, ("refused".to_owned(), 0));

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_does_not_read_holds_up_the_writer() {
+    async fn buffered_connection_delivers_all_data_when_writes_exceed_its_buffer_limit() {
         let (io, mut peer) = tokio::io::duplex(16);
         let (mut corked, _cork) = cork(io, HELD_BYTES);
         let sent: Vec<u8> = (0..3 * HELD_BYTES).map(|n| n as u8).collect();

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn peer_that_never_closes_is_dropped_after_a_timeout() {
+    async fn relay_drops_a_peer_that_never_closes_its_connection_after_a_timeout() {
         let begun = Instant::now();
         let (gone, _) = duplex(8);
         let (silent, _open) = duplex(8);

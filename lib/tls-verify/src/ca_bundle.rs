@@ -34,10 +34,10 @@ static SYSTEM: LazyLock<Arc<TrustedCas>> = LazyLock::new(|| {
     Arc::new(TrustedCas::new(found.certs))
 });
 
-/// Accepts the certificates that the CAs of a bundle have signed.
+/// A verifier that accepts the server certificates that the CAs of a bundle have signed.
 ///
-/// A certificate that is in the bundle itself is accepted even if it is a CA's: many servers are set up with one
-/// self-signed certificate, and Go's clients take it.
+/// A server certificate that is itself in the bundle is accepted even if it is a CA certificate. Many servers are set up with one
+/// self-signed certificate, and Go's TLS clients accept that.
 #[derive(Debug)]
 pub struct CaVerifier {
     cas: Arc<TrustedCas>,

@@ -1,4 +1,5 @@
-//! Reads a KubeletConfiguration file and its drop-in files, and merges them: maps by their keys, all else as a whole.
+//! Reads a KubeletConfiguration file and its drop-in files, and merges them. Maps are merged key by key, and any other value replaces the
+//! earlier one.
 //!
 //! Upstream: `mergeKubeletConfigurations` in `cmd/kubelet/app/server.go`.
 

@@ -50,7 +50,8 @@ pub struct Sources {
     pub own: Vec<(Flag, String)>,
 }
 
-/// The API server's rules for a Node's labels and taints. The binary passes them in, because the node knows no control plane.
+/// The API server's validation rules for a Node's labels and taints. The binary passes them in, because the node's crates do not depend on
+/// those of the control plane.
 #[derive(Debug)]
 pub struct LabelRules {
     pub key_errors: fn(&str) -> Vec<String>,

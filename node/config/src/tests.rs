@@ -53,7 +53,7 @@ fn of_file(text: &str) -> Result<Settings> {
 }
 
 #[test]
-fn later_setting_sources_override_earlier_ones_but_labels_and_taints_accumulate() {
+fn later_kubelet_setting_sources_override_earlier_ones_but_labels_and_taints_accumulate() {
     let files = [
         (
             "k",
@@ -162,7 +162,7 @@ fn configz_output_round_trips_as_a_configuration_file() {
 }
 
 #[test]
-fn setting_errors_name_the_flag_or_field_and_how_to_fix_it() {
+fn kubelet_setting_errors_name_the_flag_or_field_and_how_to_fix_it() {
     #[rustfmt::skip]
     let lines = [
         ("--kubelet-arg maxpods=9", "--kubelet-arg maxpods: the kubelet has no such flag; did you mean max-pods?"),

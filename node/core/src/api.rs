@@ -31,7 +31,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_DESCRIPTORS: &str = "Too many open files";
 const NO_DESCRIPTORS_FIX: &str = "raise LimitNOFILE of the agent's service, or fs.file-max";
 
-/// The name of the check that says whether a master serves this node.
+/// The name of the health check that reports whether this node can reach an API server.
 pub const CHECK: &str = "api-server";
 
 pub fn check(health: &Health) -> Check {
@@ -72,7 +72,7 @@ impl Clients {
     }
 }
 
-/// A client of the API, and the servers that it may use.
+/// Creates a client of the Kubernetes API, and returns it with the list of API servers that it may use.
 pub fn client(
     urls: &[String],
     ca: Pem,

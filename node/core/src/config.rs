@@ -137,7 +137,7 @@ pub struct AgentConfig {
     pub interface: Option<String>,
     /// The file that lists the resolvers for names outside the cluster, if it is not the host's.
     pub resolv_conf: Option<PathBuf>,
-    /// `DATA_DIR/agent`: pods' volumes, the runtime's state, image archives.
+    /// The directory `DATA_DIR/agent`, which holds the pods' volumes, the container runtime's state and image archives.
     pub data_dir: PathBuf,
     /// The endpoint of an external CRI runtime, as `unix:///path`. If it is `None`, the agent starts and supervises its own containerd.
     pub container_runtime_endpoint: Option<String>,
@@ -186,7 +186,8 @@ pub struct AgentConfig {
     /// Whether the node stops its own pods when it is cut off from all masters. This applies to the pods that the cluster replaces
     /// elsewhere, once the time has passed after which the cluster would replace them.
     pub self_fence: bool,
-    /// The key file for the objects that `--offline-start` stores on disk, from which pods start after a reboot without a master.
+    /// The file with the key that encrypts the API objects that `--offline-start` stores on disk. The agent starts pods from those objects
+    /// after a reboot if no master is reachable.
     pub offline_key_file: Option<PathBuf>,
     /// Whether no master has responded for a while. The agent sets it.
     pub offline: tokio::sync::watch::Sender<bool>,

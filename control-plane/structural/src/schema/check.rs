@@ -171,7 +171,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    /// Records a failure of the current value. `ends` is the text that follows `PATH in body` in the message.
+    /// Records a validation failure for the current value. The error message is the value's path, then `in body`, then the text `ends`.
     fn fail(
         &mut self,
         ends: &str,

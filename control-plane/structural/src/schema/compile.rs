@@ -19,7 +19,8 @@ use crate::props::{self, Props};
 /// Compiles the schemas of one CRD.
 #[derive(Debug, Default)]
 pub(crate) struct Compiler {
-    /// The nodes compiled so far, keyed by their content. The key identifies children by address, since equal children are already shared.
+    /// The schema nodes compiled so far, keyed by a text that describes their content. That text identifies a child node by its memory
+    /// address, which is enough because equal children are already shared.
     nodes: HashMap<String, Arc<Node>>,
     names: HashSet<Arc<str>>,
     patterns: HashMap<String, Arc<Pattern>>,

@@ -1,5 +1,5 @@
-//! Prunes and defaults an object by its schema: removes unknown fields and meaningless nulls, decodes embedded metadata, and applies
-//! defaults.
+//! Prunes and defaults a custom resource by its schema. It removes unknown fields and the nulls of fields that are neither nullable nor
+//! have a default, decodes embedded metadata, and applies defaults.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/pruning`.
 
@@ -13,7 +13,8 @@ use serde_json::{Map, Value};
 use super::compiled::{Child, Node};
 use super::path::{OBJECT, Path};
 
-/// The maximum number of unknown fields reported for one object, which could have one for every few bytes.
+/// The maximum number of unknown fields that are reported for one object. The limit is needed because an object can have an unknown field
+/// every few bytes.
 const MAX_REPORTED: usize = 100;
 
 /// The bound below which floats represent every integer exactly.

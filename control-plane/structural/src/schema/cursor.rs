@@ -11,7 +11,7 @@ use super::compiled::{Additional, Child, Node, Types};
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'s> {
     kind: Kind<'s>,
-    /// Whether the schema keeps unknown fields here or somewhere above.
+    /// Whether the schema preserves unknown fields at this location or at an enclosing one.
     preserve: bool,
 }
 

@@ -13,8 +13,8 @@ use crate::props::Props;
 /// The error message for a default that has fields which its schema would prune.
 pub(crate) const UNKNOWN_FIELDS: &str = "must not have unknown fields";
 
-/// Validates the default values in `schema` and in all schemas nested in it. `node` is the compiled form of `schema`. The entries of maps
-/// have no defaults of their own.
+/// Validates the default values in `schema` and in the schemas of its properties and list items, at any depth. `node` is the compiled form
+/// of `schema`. The schemas of map values (`additionalProperties`) are not visited.
 pub(super) fn check_defaults(
     schema: Props<'_>,
     node: &Node,

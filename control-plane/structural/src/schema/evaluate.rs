@@ -308,7 +308,8 @@ impl Evaluation<'_> {
     }
 }
 
-/// Gives an error at the root of an object the field name that upstream uses for an empty path.
+/// If the error's field path is empty, which means the root of the object, replaces it with the text that upstream prints for an empty
+/// path.
 fn named(mut error: FieldError) -> FieldError {
     if error.field.is_empty() {
         error.field = EMPTY_PATH.to_owned();

@@ -62,7 +62,7 @@ mod tests {
     use crate::Schema;
 
     #[test]
-    fn update_needs_to_parse_an_unchanged_value_only_if_a_validation_reads_it() {
+    fn custom_resource_update_parses_an_unchanged_value_only_if_validation_reads_it() {
         let list = json!({"type": "array", "items": {"type": "string"}});
         let set =
             json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});

@@ -81,7 +81,7 @@ fn each_invalid_autoscaler_field_is_rejected_with_the_same_message_as_upstream()
 }
 
 #[test]
-fn replication_controller_scale_target_needs_no_group() {
+fn autoscaler_may_target_a_replication_controller_without_naming_an_api_group() {
     let mut object = good();
     object["spec"]["scaleTargetRef"] =
         json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web"});

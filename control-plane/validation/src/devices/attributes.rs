@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_attributes_must_be_semantic_versions() {
+    fn device_attributes_of_the_type_version_must_be_semantic_versions() {
         for (text, is_right) in [
             ("1.2.3", true),
             ("1.2.3-alpha.1+build.05", true),

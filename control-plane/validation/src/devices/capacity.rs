@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_policy_values_must_fit_the_device_capacity() {
+    fn values_in_a_device_capacitys_request_policy_must_fit_the_capacity() {
         for (policy, fields) in [
             (
                 json!({"default": "1Gi", "validValues": ["1Gi", "2Gi"]}),

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pool_and_attribute_names_are_validated() {
+    fn names_of_device_pools_and_device_attributes_are_validated() {
         type Check = fn(&str, &FieldPath<'_>, &mut Errors);
         for (check, name, count) in [
             (pool as Check, "node-1/gpus", 0),

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn selector_cost_is_estimated_from_the_maximum_size_of_a_device() {
+    fn cel_cost_of_a_device_selector_is_estimated_for_the_largest_possible_device() {
         check(
             "device.attributes.all(a, device.attributes.all(b, a + b != ''))",
             "",

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_can_be_reserved_only_if_it_is_allocated() {
+    fn resource_claim_can_be_reserved_only_if_it_is_allocated() {
         let user = json!({"resource": "pods", "name": "a", "uid": "u"});
         let mut errors = Errors::new();
         let claim = json!({"status": {"reservedFor": [user, user]}});

@@ -41,7 +41,7 @@ pub(super) fn check(job: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Whether a job is suspended, and its pods were never made or are gone.
+/// Returns whether a Job is suspended and has no active pods, either because it never started or because its suspension has taken effect.
 fn has_no_pods(job: &Value) -> bool {
     let started = !job.text(&["status", "startTime"]).is_empty();
     job.flag(&["spec", "suspend"])

@@ -26,7 +26,8 @@ pub(super) fn set_gated_condition(pod: &mut Value) {
     pod.set(&["status", "conditions"], vec![condition]);
 }
 
-/// Merges the pod's own values of its `matchLabelKeys` and `mismatchLabelKeys` into its selectors of other pods.
+/// Adds requirements to the label selectors of the pod's affinity terms and topology spread constraints. For each key in their
+/// `matchLabelKeys` and `mismatchLabelKeys`, the requirement uses the value of the pod's own label.
 pub(super) fn select_by_own_labels(pod: &mut Value) {
     let Some(labels) = pod.labels().filter(|labels| !labels.is_empty()).cloned() else {
         return;

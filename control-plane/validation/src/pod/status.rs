@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn condition_without_an_observed_generation_keeps_the_old_one() {
+    fn pod_condition_updated_without_an_observed_generation_keeps_its_old_generation() {
         let pod = |generations: [i64; 2]| {
             let condition =
                 |generation: i64| json!({"type": "Ready", "observedGeneration": generation});

@@ -59,7 +59,7 @@ fn pod_certificate_requests_with_ecdsa_or_ed25519_keys_are_accepted() {
 }
 
 #[test]
-fn spec_of_a_request_is_validated_and_immutable() {
+fn spec_of_a_pod_certificate_request_is_validated_and_immutable() {
     let key = KeyPair::generate().unwrap();
     let mut forged = stub(&key);
     *forged.last_mut().unwrap() ^= 1;

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_name_a_volume_and_have_distinct_paths() {
+    fn volume_mounts_must_name_an_existing_volume_and_have_distinct_paths() {
         let holder = json!({"spec": {}});
         let volumes = json!([{"name": "files", "emptyDir": {}}, {"name": "disk", "persistentVolumeClaim": {}}]);
         let mut pod_context = PodContext::of(&holder, true, None);

@@ -53,8 +53,8 @@ pub(super) fn check(holder: &Value, is_pod: bool, path: &FieldPath<'_>, warnings
     });
 }
 
-/// Warns about an environment variable that hides an earlier one of the same name, which `apply` cannot tell apart. A variable that builds
-/// on the earlier one is fine.
+/// Warns about an environment variable that hides an earlier one of the same name, because `kubectl apply` cannot tell the two apart. There
+/// is no warning if the new value extends the earlier one through `$(NAME)`.
 fn hidden_variables(container: &Value, list: &FieldPath<'_>, warnings: &mut Warnings) {
     let mut known = HashSet::new();
     for (i, variable) in container.list(&["env"]).iter().enumerate() {

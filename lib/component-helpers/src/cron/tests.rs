@@ -17,7 +17,7 @@ fn check(text: &str, from: &str, expect: &str) {
 }
 
 #[test]
-fn schedule_gives_the_expected_next_time() {
+fn cron_schedule_gives_the_expected_next_time() {
     let from = "2026-01-01T00:00:00Z"; // a Thursday
     check("* * * * *", from, "2026-01-01T00:01:00Z");
     check(
@@ -68,7 +68,7 @@ fn a_time_zone_shifts_the_schedule() {
 
 /// The time zone database is compiled in, because a bare machine and most container images have no time zone files.
 #[test]
-fn the_binary_carries_the_time_zones() {
+fn time_zone_database_is_compiled_into_the_binary() {
     let zones = jiff::tz::TimeZoneDatabase::bundled();
     assert!(zones.get("Europe/Berlin").is_ok());
 }

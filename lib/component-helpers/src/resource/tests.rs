@@ -21,7 +21,7 @@ fn cpu(amount: &str) -> Value {
 }
 
 #[test]
-fn a_resizing_pod_counts_with_the_larger_of_desired_and_actual_size_unless_infeasible() {
+fn resizing_pod_counts_as_the_larger_of_spec_and_status_unless_the_resize_is_infeasible() {
     let of = |spec: &str, actuated: &str, reason: &str| {
         let conditions = json!([{"type": "PodResizePending", "reason": reason}]);
         let container = json!({
@@ -74,7 +74,7 @@ fn pod_level_requests_replace_the_containers_sum_for_cpu_and_huge_pages() {
 }
 
 #[test]
-fn overhead_is_added_only_to_limits_that_are_set() {
+fn pod_overhead_is_added_only_to_limits_that_are_set() {
     let pod = json!({"spec": {"overhead": {"cpu": "1", "memory": "1", "ephemeral-storage": "1"},
         "containers": [{"resources": {"limits": {"cpu": "1", "memory": "0"}}}]}});
     assert_eq!(

@@ -119,7 +119,7 @@ fn policy_peers_select_the_same_pods_and_addresses_in_ingress_and_egress_rules()
 }
 
 #[test]
-fn rule_ports_are_matched_against_the_destination() {
+fn ports_in_network_policy_rules_are_matched_against_the_destination_port() {
     let table: [(Value, &[u16]); 7] = [
         (json!({"port": 80}), &[80]),
         (json!({"port": 80, "endPort": 81}), &[80, 81]),

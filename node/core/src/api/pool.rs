@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_whose_certificate_is_rejected_gets_no_further_request() {
+    async fn api_connection_that_got_a_401_response_is_not_used_for_further_requests() {
         let (pool, attempts) = pool(0);
         let _open = watches(&pool, 1).await.unwrap();
         let request = Request::get("https://master/401").body(Body::empty());
