@@ -1,6 +1,7 @@
-//! The API client with which a joining machine or a command reaches a master by a name or an address, never through a proxy.
+//! The API client with which a joining machine or a command reaches a master by a host name or an address, never through a proxy.
 //!
-//! A name may lead to several masters. The client uses the first that completes a TLS handshake, and leaves one that fails a request.
+//! A host name may resolve to several masters. The client uses the first that completes a TLS handshake, and switches to another if a
+//! request fails.
 
 use std::io;
 use std::net::SocketAddr;
@@ -140,8 +141,8 @@ fn io_error(error: BoxError) -> io::Error {
     error.map_or_else(io::Error::other, |error| *error)
 }
 
-/// The connection of a request that has not been served yet. If the request fails or its caller gives up, the connection is not reused, and
-/// the next one goes to another address of the name.
+/// A guard for the connection of a request that has not been answered yet. If the request fails or its caller gives up, the connection is
+/// not reused, and the next connection tries the other addresses of the master's host name first.
 struct PendingRequest(Option<CaptureConnection>);
 
 impl PendingRequest {

@@ -45,8 +45,8 @@ pub(crate) async fn label_node(
     }
 }
 
-/// Returns the changes to the Node's handler labels as a merge patch. runc gets no label, since every node has it, nor does a name that no
-/// RuntimeClass can have.
+/// Returns a merge patch for the Node's labels, so that each of the runtime `handlers` has a label. The handler `runc` gets no label, since
+/// every node has it. A handler whose name is not valid in a RuntimeClass gets none either.
 fn changes(
     labels: &BTreeMap<String, String>,
     handlers: &BTreeSet<String>,

@@ -72,7 +72,7 @@ pub enum HandlerError {
     Registration(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// The reason why a plugin is not registered. The message that the plugin is notified of is the kubelet's.
+/// The reason why a kubelet plugin could not be registered. The plugin is told the reason in the same words as a kubelet would use.
 #[derive(Debug, thiserror::Error)]
 enum RegistrationError {
     #[error("{}", describe(.0))]
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sockets_that_are_not_hidden_are_plugins() {
+    fn plugin_manager_finds_only_sockets_whose_names_do_not_begin_with_a_dot() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = |name: &str| directory.path().join(name);
         std::fs::write(at("file"), "").expect("written");

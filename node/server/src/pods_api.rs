@@ -58,8 +58,8 @@ pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
 }
 
 impl Service {
-    /// Admits a request, and returns the node's pods. Fails until the pods have been listed from the API, since a client would treat
-    /// missing pods as deleted.
+    /// Counts a request against the rate limit, and returns the node's pods. Fails until the agent has listed its pods from the API server,
+    /// since a client would treat missing pods as deleted.
     fn admit(&self) -> Result<Snapshot, Status> {
         self.rate_limit.admit()?;
         if !self.pods.is_synced() {

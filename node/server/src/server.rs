@@ -55,7 +55,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY: Duration = Duration::from_millis(100);
 
-/// The parts of the agent that its API server depends on.
+/// The parts of the node agent that the server of the kubelet API depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub client: kube::Client,

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_and_key_are_read_as_they_were_written() {
+    fn saved_node_serving_certificate_is_read_back_with_its_node_name_and_addresses() {
         let directory = tempfile::tempdir().expect("a directory");
         let files = Files::at(directory.path());
         assert_eq!(files.client_certificate().expect("no error"), None);

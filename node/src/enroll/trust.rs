@@ -12,8 +12,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::EnrollError;
 use crate::{is_unavailable, master_client, reconnect};
 
-/// The timeout of the connection for `cluster-info`. It is shorter than that of the request, so that the error can name each address of
-/// the master.
+/// The timeout for connecting to a master in order to read `cluster-info`. It is shorter than the timeout of the whole request, so that the
+/// error can list each of the master's addresses that was tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout of the request for `cluster-info`. A master without a quorum may need 13 s to respond that it is unavailable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_check_covers_bytes_and_inodes_with_and_without_thresholds() {
+    fn disk_health_check_fails_on_too_few_free_bytes_or_inodes_even_without_eviction_thresholds() {
         let check = |thresholds: &str, mebibytes: u64, (free, all), expected: Option<&str>| {
             let usage = |available, total| file_util::disk_space::Usage {
                 total,

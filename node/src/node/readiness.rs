@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn short_failure_keeps_the_node_ready_and_a_lasting_one_does_not() {
+    fn node_stays_ready_during_a_short_health_check_failure_but_not_during_a_lasting_one() {
         let (mut grace, start) = (Grace::default(), Instant::now());
         let mut at = |second, failing, check| {
             let now = start + Duration::from_secs(second);

@@ -31,8 +31,8 @@ const MAX_IMAGES: usize = 50;
 /// The maximum number of names per image in the node's status.
 const MAX_NAMES_PER_IMAGE: usize = 5;
 
-/// The features that the node declares, sorted. Upstream's scheduler and its admission of resizes look for them before they give a node a
-/// pod that needs them.
+/// The sorted names of the features that the node declares in its status. Upstream's scheduler, and upstream's admission of pod resizes,
+/// check this list before a node is given a pod that needs one of these features.
 const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
@@ -307,8 +307,8 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         && has_devices(&own.allocatable, &stored.allocatable)
 }
 
-/// Returns the changes to `allocatable` that make it follow the extended resources that others put into `capacity`. A value of `None`
-/// removes the resource.
+/// Returns the changes that make the extended resources in the Node's `allocatable` equal to those that other components have put into its
+/// `capacity`. A value of `None` removes the resource.
 pub(super) fn extended_changes<'a>(
     own: &NodeStatus,
     stored: &'a NodeStatus,
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn status_changes_made_by_others_are_detected() {
+    fn agent_detects_that_another_writer_has_overwritten_its_node_status() {
         let own = build(&runtime(true), &NodeStatus::default(), 1);
         let shown_after = |change: fn(&mut NodeStatus)| {
             let mut stored = own.clone();
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_check_becomes_the_message_of_the_ready_condition() {
+    fn failed_health_check_becomes_the_message_of_the_nodes_ready_condition() {
         let mut view = runtime(true);
         view.failed_checks = vec!["dns: down. Fix: repair it".into()];
         let status = build(&view, &NodeStatus::default(), 1);

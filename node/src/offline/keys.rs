@@ -7,7 +7,7 @@ use node_offline::{Store, TRUST_BUNDLES};
 
 /// The key of the Node's labels, which the node affinity of a PersistentVolume is checked against.
 pub(super) const NODE_LABELS: &str = "node-labels";
-/// The prefix of a pod's key in the store; the pod's uid follows.
+/// The prefix of the keys under which the node's offline store saves pods. The pod's uid follows the prefix.
 pub(super) const PODS: &str = "pods/";
 
 /// Returns the paths of the objects without which the pod cannot start. The path of a PersistentVolume is known only once its claim is

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_leave_the_volume_are_rejected() {
+    fn atomic_writer_rejects_file_paths_that_leave_the_volume() {
         let dir = tempfile::tempdir().expect("a directory");
         for bad in ["../x", "/etc/x", "..data", ""] {
             assert!(

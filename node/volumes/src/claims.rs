@@ -66,7 +66,7 @@ pub(super) struct Claims {
     /// The content of the host's SELinux file `lxc_contexts`, which defines the contexts for containers. It is `None` if this node does not
     /// give containers SELinux labels.
     pub(super) selinux_contexts: Option<String>,
-    /// The `hostPath` PersistentVolumes that were read, by the pod's uid and its name for the volume.
+    /// The `hostPath` PersistentVolumes that have been read from the API, keyed by the pod's uid and the volume's name in that pod.
     pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,
     pub(super) locks: VolumeLocks,
     pub(super) usage_cache: UsageCache,

@@ -23,7 +23,8 @@ use crate::trust_bundle::trust_anchors;
 /// Permission bits of a volume's files unless the pod says otherwise.
 const DEFAULT_MODE: i32 = 0o644;
 
-/// The maximum total size of a volume's files, in MiB. An object has about 1 MiB, but a pod can name one key thousands of times.
+/// The maximum total size of a volume's files, in MiB. A ConfigMap or Secret holds at most about 1 MiB, but a pod can project one of its
+/// keys into thousands of files.
 const MAX_MIB: usize = 32;
 
 /// The total size in bytes of a volume's files, added up as the files are generated.

@@ -170,7 +170,7 @@ impl Drivers {
         });
     }
 
-    /// Removes this driver, but no other that has replaced it.
+    /// Removes `driver` from the registry. It does nothing if another driver has since been registered under the same `name`.
     pub fn remove(&self, name: &str, driver: &Arc<dyn Driver>) {
         self.by_name.send_if_modified(|all| {
             let same = all.get(name).is_some_and(|now| Arc::ptr_eq(now, driver));

@@ -92,7 +92,7 @@ impl KubeletDir {
         self.root.join(REGISTRY)
     }
 
-    /// Where device plugins have their sockets, beside the agent's.
+    /// Returns the directory that holds the sockets of device plugins, and the agent's own socket at which they register.
     pub fn device_plugins(&self) -> PathBuf {
         self.root.join(DEVICE_PLUGINS)
     }

@@ -310,7 +310,8 @@ async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), VolumeError
     Ok((name.clone(), ready))
 }
 
-/// Whether a container mounts the volume, has it as a device, or takes a variable from it.
+/// Returns whether any container of the pod mounts the volume, uses it as a block device, or reads an environment variable from a file in
+/// it.
 fn is_used(pod: &Pod, volume: &str) -> bool {
     spec::every_container(pod).any(|container| {
         let mut mounts = container.volume_mounts.iter().flatten();

@@ -74,7 +74,7 @@ fn target(directory: &Path) -> Target {
 }
 
 #[tokio::test]
-async fn a_disk_is_formatted_once() {
+async fn disk_of_a_local_persistent_volume_is_formatted_only_at_its_first_mount() {
     let Some(disk) = Disk::new() else { return };
     let volume = volume(&disk.device, mounted());
     let target = target(disk.directory.path());
@@ -96,7 +96,7 @@ async fn a_disk_is_formatted_once() {
 }
 
 #[tokio::test]
-async fn a_read_only_disk_is_not_formatted() {
+async fn empty_disk_of_a_local_persistent_volume_is_not_formatted_for_a_read_only_mount() {
     let Some(disk) = Disk::new() else { return };
     let mut volume = volume(&disk.device, mounted());
     volume.add_flag("ro".into());
@@ -148,7 +148,7 @@ async fn disk_can_be_published_as_a_raw_block_device() {
 }
 
 #[tokio::test]
-async fn path_that_is_missing_or_not_a_disk_is_refused() {
+async fn local_persistent_volume_is_rejected_if_its_path_is_missing_or_is_no_block_device() {
     let directory = tempfile::tempdir().expect("a directory");
     let target = target(directory.path());
     let check = async |path: &Path, access_type: AccessType, expect: String| {

@@ -1,4 +1,5 @@
-//! Memory filesystems for volumes that must not reach a disk or ask for huge pages.
+//! Mounts memory-backed file systems: a tmpfs for a volume whose data must not reach a disk, and a hugetlbfs for a volume that asks for
+//! huge pages.
 
 use std::path::Path;
 

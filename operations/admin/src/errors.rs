@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_about_the_quorum_follows_the_status_code_and_not_the_message() {
+    fn error_gets_advice_about_lost_quorum_based_on_its_http_status_and_not_its_message() {
         for (code, is_advised) in [(503, true), (504, true), (403, false)] {
             let status =
                 json!({"status": "Failure", "code": code, "reason": "", "message": "no leader"});

@@ -126,7 +126,8 @@ async fn send<T: DeserializeOwned>(
         .await
 }
 
-/// Converts a failed request to an error for the user. That of an unavailable master keeps its type, which [`crate::errors::advice`] needs.
+/// Converts a failed request to an error for the user. If the master is unavailable, the error stays a `kube::Error`, so that
+/// [`crate::errors::advice`] can recognize it.
 fn explained(error: kube::Error) -> anyhow::Error {
     let is_unavailable = node::is_unavailable(&error);
     match error {

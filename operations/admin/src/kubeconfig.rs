@@ -1,4 +1,5 @@
-//! `xebec kubeconfig`: prints or merges a kubeconfig under the cluster's own name, with the caller's credentials or a new user's.
+//! `xebec kubeconfig`: prints a kubeconfig for the cluster, or merges it into a file. The kubeconfig names the cluster after its identity
+//! by default, and holds either the caller's credentials or those of a new user.
 
 mod merge;
 pub mod root;

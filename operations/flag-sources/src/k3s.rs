@@ -237,9 +237,9 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Returns whether an empty value of this flag means that it is unset, as in k3s, since templates leave such values behind. This does
-    /// not apply if the empty value overrides an earlier one, nor to `config` and `data-dir`, since the location of the data is never
-    /// guessed.
+    /// Returns whether an empty value of the flag `name` counts as unset. k3s treats it so, because configuration templates often produce
+    /// empty values. It does not count as unset if it overrides an earlier value. Nor does it for `config` and `data-dir`, because the
+    /// location of the data must never be guessed.
     fn may_be_left_empty(&self, name: &str) -> bool {
         let flag = format!("--{name}=");
         let mut earlier = self.line.arguments.iter();

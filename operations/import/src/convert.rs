@@ -31,7 +31,7 @@ const K3S_FINALIZERS: [&str; 4] = [
     "wrangler.cattle.io/managed-etcd-snapshots-controller",
     "wrangler.cattle.io/on-helm-chart-remove",
 ];
-/// The key that names the controller in charge of a HelmChart.
+/// The annotation that names the controller in charge of a HelmChart.
 const HELM_MANAGER: &str = "helmcharts.cattle.io/managed-by";
 
 /// Why a value cannot be imported.

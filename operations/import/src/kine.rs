@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kine_log_is_read_without_changing_any_file() {
+    fn kine_sqlite_database_of_k3s_is_read_without_changing_any_of_its_files() {
         let live = tempfile::tempdir().unwrap();
         let writer = Connection::open(live.path().join("db")).unwrap();
         let fill = "PRAGMA journal_mode = WAL;

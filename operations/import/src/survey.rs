@@ -101,8 +101,8 @@ impl Survey {
         }
     }
 
-    /// Records that the source cluster has an object of `kind`, which raises the source's assumed Kubernetes version to the first one that
-    /// serves the kind. An older cluster may have enabled a kind that only a later version serves by default.
+    /// Records that the source cluster has an object of `kind`. This raises the source's assumed Kubernetes version to at least the first
+    /// version that serves the kind by default. The source may really be older, and have enabled the kind explicitly.
     pub(crate) fn note_kind(&mut self, kind: &Kind) {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
         let first = versions.find(|version| kind.is_served(Features::of(*version)));

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 /// The registry of an image whose name has no registry.
 const DEFAULT_REGISTRY: &str = "docker.io";
-/// The names of the default registry in credentials.
+/// The host names under which a Docker configuration may list the credentials for the default registry, Docker Hub.
 const DEFAULT_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 
 /// A credential for a registry, and the Secret that it comes from.
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_matched_by_host_and_path() {
+    fn registry_credentials_are_matched_to_an_image_by_host_and_path() {
         let entry = |user: &str| json!({"auth": base64::prelude::BASE64_STANDARD.encode(format!("{user}:p"))});
         let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
             "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_read_as_leniently_as_by_the_kubelet() {
+    fn registry_credentials_in_a_docker_config_are_parsed_as_leniently_as_by_the_kubelet() {
         use serde_json::json;
         for entry in [
             json!({"auth": "bWU6cHc"}),

@@ -18,7 +18,7 @@ const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
 /// The path at which a kubelet has the node's `config.json`.
 const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
 
-/// Loads the providers, or returns `None` if the node has no configuration of them.
+/// Loads the image credential providers, or returns `None` if the node has no configuration file for them.
 fn load_providers(options: &RuntimeConfig) -> Option<Result<Vec<Provider>, ConfigError>> {
     let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());
     let path = options.image_credential_provider_config.as_deref();

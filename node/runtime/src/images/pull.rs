@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_pull_policy_follows_from_the_tag() {
+    fn default_image_pull_policy_is_always_for_the_latest_tag_and_otherwise_if_not_present() {
         let check = |image: &str, expect: &str| {
             let container = Container {
                 image: Some(image.into()),

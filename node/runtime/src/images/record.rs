@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_archive_counts_as_imported_while_its_images_exist() {
+    fn unchanged_image_archive_is_not_imported_again_while_its_images_exist() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let archive = dir.path().join("a.tar");
         std::fs::write(&archive, "1").expect("write");

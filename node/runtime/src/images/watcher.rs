@@ -1,5 +1,5 @@
-//! Keeps the pause image and the images of the archive files imported into containerd. It checks them at startup, when an archive is put
-//! into the folder, and periodically.
+//! Makes sure that containerd has the pause image, and the images from the archive files in the node's image folder. It checks this at
+//! startup, when an archive is put into that folder, and periodically.
 //!
 //! This module must not know how an import is done.
 

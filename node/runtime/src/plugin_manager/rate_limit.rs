@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_beyond_the_burst_are_rejected_until_time_has_passed() {
+    fn grpc_rate_limit_rejects_requests_beyond_the_burst_until_time_has_passed() {
         let start = Instant::now();
         let limit = RateLimit(Mutex::new(start));
         let allowed = [0, 5, 30, 60_000].map(|millis| {

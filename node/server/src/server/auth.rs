@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_map_to_subresources_and_methods_to_verbs() {
+    fn kubelet_api_authorization_maps_paths_to_node_subresources_and_http_methods_to_verbs() {
         assert_eq!(subresources("/exec/a/b/c"), ["proxy"]);
         assert_eq!(subresources("/stats/summary"), ["stats"]);
         assert_eq!(subresources("/statsx"), ["proxy"]);

@@ -28,7 +28,8 @@ const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 
 /// The maximum number of the runtime's pings that wait for a pong.
 const MAX_PENDING_PINGS: usize = 4;
-/// The channel number in protocol v5 that signals the end of the channel in the next byte.
+/// The special channel number with which a message of the WebSocket protocol v5 closes a stream. The message's next byte is the number of
+/// the channel to close.
 const CLOSE: u8 = 255;
 /// The Status that is sent if the runtime sent none, since clients treat a session without a Status as a success.
 const NO_STATUS: &[u8] = br#"{"metadata":{},"status":"Failure","message":"the container runtime closed the connection without reporting the command's exit"}"#;
@@ -241,7 +242,8 @@ async fn stream(
 struct Session {
     reader: OwnedReadHalf,
     writer: OwnedWriteHalf,
-    /// The runtime's streams, each with the client's channel for it.
+    /// The id of each SPDY stream to the container runtime, with the number of the client's WebSocket channel that it is relayed to or
+    /// from.
     streams: Vec<(StreamId, u8)>,
 }
 

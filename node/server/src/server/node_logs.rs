@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_and_folders_below_the_root_are_served() {
+    fn node_logs_endpoint_serves_only_files_and_folders_below_the_log_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let [root, outside] = ["log", "outside"].map(|name| directory.path().join(name));
         std::fs::create_dir_all(root.join("pods/a <b>")).expect("made");

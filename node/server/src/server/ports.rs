@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_parsed_from_the_query() {
+    fn port_forward_ports_are_parsed_from_the_url_query_and_invalid_ones_are_rejected() {
         assert_eq!(from_query("port=80&port=81%2C82&x=1"), Ok(vec![80, 81, 82]));
         for query in ["", "port=", "port=0", "port=70000", "ports=80"] {
             assert!(from_query(query).is_err(), "{query}");

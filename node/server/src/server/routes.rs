@@ -123,8 +123,8 @@ pub(super) fn cadvisor() -> Router<Context> {
     ])
 }
 
-/// Builds the router behind the guard: no request is answered, not even with "not found", before it is authenticated and authorized. A
-/// handler that panics fails only its own request.
+/// Builds a router that authenticates and authorizes every request before it answers, even with "not found". A handler that panics fails
+/// only its own request.
 pub(super) fn guarded<S>(routes: Vec<Route<S>>, access: Arc<Access>) -> Router<S>
 where
     S: Clone + Send + Sync + 'static,

@@ -26,7 +26,8 @@ use crate::tunnel::Dependencies;
 const STREAMS_LIMIT: usize = 1000;
 /// The number of streams beyond `STREAMS_LIMIT` that may be open, so that they can receive the error that the limit is reached.
 const REFUSED_STREAMS: u32 = 24;
-/// How long a connection to a pod may take: the master waits a little longer, so that it gets the error.
+/// The timeout for connecting to a pod on behalf of a master. The master's own timeout is a little longer, so that the master receives this
+/// error.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often an idle tunnel is pinged, so that a dead master is noticed.
 const PING_INTERVAL: Duration = Duration::from_secs(5);

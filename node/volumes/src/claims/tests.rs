@@ -231,7 +231,7 @@ impl Drop for Fixture {
 }
 
 #[tokio::test]
-async fn a_volume_is_staged_once_for_all_its_pods() {
+async fn csi_volume_is_staged_only_once_for_all_pods_that_use_it() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -404,7 +404,7 @@ async fn teardown_makes_no_unpublish_call_for_a_volume_that_the_driver_refused_t
 /// Checks that a volume is unpublished if the driver may have published it. After a reboot, as after a lost response, it is unknown what
 /// the driver has done.
 #[tokio::test]
-async fn volume_that_the_driver_may_have_published_is_unpublished() {
+async fn pod_teardown_unpublishes_a_volume_that_the_driver_may_have_published_before_a_reboot() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn not_found_from_the_driver_counts_as_unpublished() {
+    fn not_found_error_from_a_csi_driver_counts_as_a_successful_unpublish() {
         assert!(is_done(Ok(())).is_ok() && is_done(Err(Status::not_found("x"))).is_ok());
         let error = is_done(Err(Status::internal("busy"))).expect_err("an error");
         assert_eq!(error.to_string(), "rpc error: code = Internal desc = busy");

@@ -15,8 +15,8 @@ use crate::usage::fs_usage;
 
 /// How long a driver's volume statistics are cached, as the kubelet's `volumeStatsAggPeriod`.
 const STATS_TTL: Duration = Duration::from_secs(60);
-/// The time after which a driver that has not responded is asked again. It is long because a server that hangs blocks a thread for each
-/// request, and there are few threads.
+/// The time after which a volume driver that has not answered a request for statistics is asked again. It is long because each request to a
+/// hung storage server blocks a thread, and there are few threads.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time after which cached volume statistics that nobody requests are dropped.
 const EVICT_AFTER: Duration = Duration::from_secs(600);

@@ -47,7 +47,7 @@ pub(super) struct VolumeData {
         skip_serializing_if = "String::is_empty"
     )]
     pub(super) selinux_label: String,
-    /// The pod's own name for the volume. The kubelet's file has neither this field nor the following ones.
+    /// The volume's name in the pod's spec. This field, and those declared after it, are not part of the kubelet's `vol_data.json`.
     pub(super) volume: String,
     /// Whether `selinux_label` was chosen while the feature gate `SELinuxMount` was on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn driver_is_listed_once_with_its_latest_node_info() {
+    fn csi_node_object_lists_each_driver_once_with_its_latest_node_info() {
         let info = |node_id: &str, max_volumes| NodeInfo {
             node_id: node_id.into(),
             max_volumes,

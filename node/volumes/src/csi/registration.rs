@@ -15,7 +15,8 @@ use super::plugin::Plugin;
 use crate::Volumes;
 use crate::driver::Driver;
 
-/// The interval at which a CSIDriver object that requests no periodic updates is read again.
+/// The interval at which a driver's CSIDriver object is read again, if that object does not ask for periodic updates of the driver's volume
+/// limit.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]

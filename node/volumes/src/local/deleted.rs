@@ -1,5 +1,5 @@
-//! The operations on deleted volumes whose data is still kept, which the leader, an administrator and the eviction manager request. It also
-//! has the loop that removes such volumes when their retention time ends.
+//! The operations on deleted volumes whose data is still kept. They are requested by the leading master, by an administrator or by the
+//! eviction manager. This module also has the loop that removes such volumes when their retention time ends.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -114,7 +114,8 @@ impl LocalVolumes {
         freed.inspect_err(warn).unwrap_or_default()
     }
 
-    /// Deletes kept volumes when their time has passed, and before their disk comes under pressure. Never returns.
+    /// Periodically removes the retained data of deleted volumes when its retention time has ended, or earlier if its disk is running out
+    /// of space. Never returns.
     pub async fn expire(self) {
         let mut expiry = Expiry::new(Timestamp::now(), Instant::now());
         loop {

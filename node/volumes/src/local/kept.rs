@@ -106,7 +106,8 @@ impl Kept {
         Ok(())
     }
 
-    /// Deletes the data of the volumes that `choose` picks from all, and returns them.
+    /// Permanently deletes the data of the retained volumes that `choose` selects from the list of all retained volumes, and returns the
+    /// selected volumes.
     pub(super) fn remove(
         &self,
         reason: &str,

@@ -1,5 +1,5 @@
-//! Reports the node's capacity for volumes: as an annotation of its own Node object, from which the leader makes
-//! CSIStorageCapacity objects. Thus nodes need no permissions beyond a kubelet's.
+//! Reports the node's capacity for local volumes in an annotation on its own Node object. The leading master creates CSIStorageCapacity
+//! objects from that annotation, so nodes need no permissions beyond a kubelet's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

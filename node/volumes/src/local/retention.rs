@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_retained_volumes_delete_the_oldest_one_of_the_namespace_that_has_the_most() {
+    fn at_the_limit_of_retained_volumes_the_oldest_one_of_the_namespace_with_the_most_is_removed() {
         let mut all = vec![volume("shop/db", 1), volume("ci/first", 1)];
         all.resize(MAX_KEPT - 1, volume("ci/later", 1));
         assert_eq!(over_limit(all.clone()), []);

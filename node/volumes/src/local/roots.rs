@@ -1,7 +1,8 @@
-//! The directories that hold local volumes: the one for new volumes, and earlier ones for as long as they have any.
+//! The directories that hold local volumes: the one in which new volumes are created, and formerly configured ones for as long as they
+//! still hold volumes.
 //!
-//! Each directory outside the data directory is recorded and gets a marker file. One that is recorded and has no marker is on a disk that
-//! is not mounted: its volumes must not count as lost, nor new ones be made below the mount point.
+//! Each such directory outside the data directory is recorded and gets a marker file. If a recorded directory has no marker, its disk is
+//! not mounted. Its volumes must then not count as lost, and no new volumes may be created below the empty mount point.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -181,7 +181,7 @@ fn write(path: &Path, mib: u64) -> std::io::Result<()> {
 }
 
 #[tokio::test]
-async fn full_volume_does_not_affect_others() {
+async fn filling_one_local_volume_does_not_affect_other_volumes() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn issued_certificate_yields_the_requested_files_and_its_refresh_and_warning_times() {
+    fn issued_pod_certificate_yields_the_requested_files_and_its_refresh_and_warning_times() {
         let credential = answer("Issued").unwrap().unwrap();
         let source =
             json!({"credentialBundlePath": "both", "keyPath": "", "certificateChainPath": "chain"});
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_not_renewed_becomes_overdue_and_then_expires() {
+    fn pod_certificate_that_is_not_renewed_is_reported_as_overdue_and_then_as_expired() {
         let credential = answer("Issued").unwrap().unwrap();
         let at = |minutes: i64| credential.freshness(Timestamp::from_second(minutes * 60).unwrap());
         assert_eq!(

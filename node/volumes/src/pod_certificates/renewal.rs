@@ -33,7 +33,7 @@ pub(super) enum State {
 }
 
 impl State {
-    /// Returns the kubelet's name for this state in its metric.
+    /// Returns the label value with which the kubelet's metric of pod certificate states reports this state.
     pub(super) fn label(&self, now: Timestamp) -> &'static str {
         match self {
             Self::Waiting(_) => "not_yet_issued",

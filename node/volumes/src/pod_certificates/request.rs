@@ -19,13 +19,13 @@ use super::Credential;
 use super::key::{self, Key};
 use crate::error::CertificateError;
 
-/// The time after which a request that the watch has never shown counts as deleted, as in the kubelet.
+/// The time after which a newly created PodCertificateRequest counts as deleted if the watch has still not shown it, as in the kubelet.
 const ASSUME_DELETED: Duration = Duration::from_secs(600);
 
 pub(super) struct Requests {
     client: kube::Client,
     node: watch::Receiver<Arc<Node>>,
-    /// The watch of this node's requests, which exists while any of them waits for an answer.
+    /// The watch of this node's PodCertificateRequests. It exists only while at least one request is waiting for its signer's answer.
     watched: Mutex<Weak<WatchedList<PodCertificateRequest>>>,
     /// Held while a key is generated, so that many pods with RSA keys take only one CPU.
     generating: tokio::sync::Mutex<()>,

@@ -18,7 +18,8 @@ pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 const ADMIN: &str = "server/admin.kubeconfig";
 
 impl ClusterAccess {
-    /// Selects the master with this data directory, and no other.
+    /// Returns the access settings for the master whose data directory is `data_dir`. Commands that use them never fail over to another
+    /// master.
     pub fn at(data_dir: &Path) -> Self {
         Self {
             data_dir: Some(data_dir.to_owned()),

@@ -13,7 +13,8 @@ use crate::errors;
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);
-/// The timeout for a master's response. A master ends a request after a minute, but one that has lost power never does.
+/// The timeout for a master's response. A working master ends every request after a minute, so this timeout is for a master that has lost
+/// power and will never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
 pub struct Options {
@@ -31,7 +32,7 @@ pub struct Options {
     pub overwrite: bool,
     /// Whether to skip the objects that conflict or are rejected, and undo the rest.
     pub partial: bool,
-    /// How long to wait for the end of a deletion, and to retry after failures.
+    /// How long the undo waits for an object's deletion to finish, and keeps retrying after temporary failures.
     pub timeout: Duration,
 }
 

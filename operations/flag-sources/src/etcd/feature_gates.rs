@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn feature_gates_are_parsed_as_etcd_parses_them() {
+    fn etcd_feature_gates_flag_is_parsed_as_etcd_parses_it() {
         let check = |text: &str, expect: Result<bool, &str>| {
             let gates: anyhow::Result<Vec<FeatureGate>> =
                 text.split(',').map(FeatureGate::from_str).collect();

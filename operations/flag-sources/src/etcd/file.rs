@@ -42,7 +42,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
 /// One setting in etcd's configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The flag's name or, if the entry is not a flag, its position in the file.
+    /// The name of the flag that the entry sets. If the entry matches no flag, this is its key in the file, as `KEY` or `SECTION.KEY`.
     pub name: String,
     pub value: String,
     /// Whether the value was written as a number, in which case a duration is in nanoseconds.

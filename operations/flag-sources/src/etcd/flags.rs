@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_differences_page_matches_the_flag_table() {
+    fn documented_list_of_unused_etcd_flags_matches_the_table_in_the_code() {
         let page = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../docs/datastore/etcd-differences.md"

@@ -41,7 +41,7 @@ fn listed(rows: &[Row]) -> &[Row] {
 }
 
 #[test]
-fn k3s_page_matches_the_generated_tables() {
+fn tables_in_the_k3s_documentation_match_those_generated_from_the_code() {
     let file = expect_test::expect_file!["../../../../docs/k3s.md"];
     let mut page = file
         .data()

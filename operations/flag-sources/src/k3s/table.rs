@@ -27,7 +27,7 @@ pub enum Effect {
     RuntimeConfig,
     /// The setting is accepted, and has no effect for this reason.
     Needless(&'static str),
-    /// The setting fails the start, because ignoring it could be unsafe or lose data. The text says what to do instead.
+    /// The setting makes Xebec refuse to start, because ignoring it could be unsafe or lose data. The text says what to do instead.
     Refused(&'static str),
 }
 

@@ -34,7 +34,7 @@ const NOT_NEEDED: &str = "\
     service-cluster-ip-range allocate-node-cidrs=true allow-privileged=true enable-bootstrap-token-auth=true leader-elect* \
     use-service-account-credentials=true controllers=*,bootstrapsigner,tokencleaner enable-admission-plugins=NodeRestriction \
     authorization-mode=Node,RBAC flex-volume-plugin-dir";
-/// The flags of etcd that are migrated. Its other flags describe the old members.
+/// The flags of kubeadm's etcd that are migrated to Xebec. etcd's other flags describe the old etcd members, and are not migrated.
 const OF_ETCD: &str = "quota-backend-bytes heartbeat-interval election-timeout";
 
 pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_in_a_container_is_found_on_the_host_by_its_innermost_mount() {
+    fn container_path_is_translated_to_a_host_path_through_its_innermost_volume_mount() {
         let pod = json!({"spec": {
             "containers": [{"volumeMounts": [
                 {"name": "all", "mountPath": "/etc/audit"},

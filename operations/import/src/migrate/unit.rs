@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unit_command_line_is_parsed_as_systemd_parses_it() {
+    fn command_line_of_a_systemd_unit_is_parsed_as_systemd_parses_it() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(
             folder.path().join("old"),
