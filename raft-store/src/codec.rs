@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_and_bytes_round_trip(a: u64, b: i64, c: Vec<u8>) {
+        fn binary_codec_round_trips_integers_and_byte_strings(a: u64, b: i64, c: Vec<u8>) {
             let mut out = Vec::new();
             put_u64(&mut out, a);
             put_i64(&mut out, b);

@@ -32,8 +32,8 @@ const SNAPSHOTS: &str = "snap";
 /// The name of the marker file that exists while a repair is unfinished. Older versions reject a data directory that contains this file, so
 /// they cannot vote with the partly repaired data.
 pub const REPAIR: &str = "repair.json";
-/// The subdirectory of the data directory that holds the data that repairs have replaced, and the list of repairs. It has this name because
-/// that is the only one that all older versions ignore.
+/// The subdirectory of the data directory that holds the data that repairs have replaced, and the list of repairs. It is named `lost+found`
+/// because that is the only extra entry that all older versions of Xebec ignore in a data directory.
 pub const LOST_AND_FOUND: &str = "lost+found";
 /// The name of the ballast file, which only reserves disk space.
 pub const BALLAST: &str = "ballast";

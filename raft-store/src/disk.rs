@@ -1,7 +1,7 @@
-//! A member's disk: whether it is low on bytes or inodes, which other members' disks are low, and what a write does when the disk is full
-//! (docs/adr/0062).
+//! Tracks a store member's disk: whether it is low on bytes or inodes, and which other members' disks are low. It also decides what a write
+//! does when the disk is full (docs/adr/0062).
 //!
-//! None of this is replicated, so apply must not depend on it. This module must not know Raft.
+//! None of this is replicated, so the code that applies Raft log entries must not depend on it. This module must not know Raft.
 
 mod reserve;
 

@@ -1,4 +1,5 @@
-//! The state on disk: RocksDB behind the core's `Read`, without a write-ahead log, because the Raft log serves as one.
+//! The store's state on disk: a RocksDB database that implements the MVCC layer's `Read` trait. RocksDB's write-ahead log is turned off,
+//! because the Raft log serves as one.
 //!
 //! All column families flush together, so that after a crash they are all consistent with the applied index that they store. This module
 //! must not know revisions or Raft.
@@ -121,7 +122,8 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Opens the database as it was last flushed, and writes nothing. None if there is none, or its creation was interrupted.
+    /// Opens the database as it was last flushed, and writes nothing. Returns `None` if there is no database at `path`, or if its creation
+    /// was interrupted.
     pub fn open_read_only(path: &Path) -> Result<Option<Self>, EngineError> {
         let has_rows = has_rows(path)?;
         if !has_rows && matches!(path.join("CURRENT").try_exists(), Ok(false)) {
@@ -163,7 +165,7 @@ impl Engine {
         self.damage.get()
     }
 
-    /// Records `error` as the engine's first damage if it is damage, and returns it unchanged.
+    /// If `error` reports data corruption, and the engine has recorded none yet, records it. Returns `error` unchanged.
     pub fn note(&self, error: EngineError) -> EngineError {
         if let Some(damage) = error.damage() {
             self.damage.get_or_init(|| damage);

@@ -26,7 +26,7 @@ fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
 }
 
 #[test]
-fn object_stored_in_an_older_api_version_is_converted_or_reported() {
+fn import_converts_an_object_stored_in_an_older_api_version_or_reports_that_it_cannot() {
     for (resource, group, kind, stored, expect) in [
         (
             "endpointslices",

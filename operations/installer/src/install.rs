@@ -359,7 +359,7 @@ pub fn greet(cluster: &ClusterAccess, copy: Option<PathBuf>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_token_is_quoted_for_systemd_and_for_a_shell() {
+    fn join_token_is_quoted_so_that_both_systemd_and_a_shell_read_it_correctly() {
         for (token, expected) in [
             ("K10ab::c.d-e_f", "K10ab::c.d-e_f"),
             ("two words", r#""two words""#),

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_ends_with_the_leader_and_the_nodes_and_downgrade_ends_with_the_local_master() {
+    fn leader_is_the_last_master_to_be_upgraded_and_the_local_master_the_last_downgraded() {
         let machines = [
             ("leader", Service::SERVER),
             ("local", Service::SERVER),

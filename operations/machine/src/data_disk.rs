@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn dangling_link_at_any_level_of_the_path_is_reported() {
+    fn dangling_symlink_at_any_level_of_the_data_directory_is_reported() {
         for (service, link) in [
             (Service::SERVER, "data"),
             (Service::SERVER, "data/server"),

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detection_chooses_a_stable_ipv6_address_of_the_named_or_default_interface() {
+    fn address_detection_chooses_a_stable_ipv6_address_of_the_named_or_default_interface() {
         let table = "fd010000000000000000000000000077 02 40 00 01 eth0
                      fe800000000000000000000000000001 02 40 20 80 eth0
                      fd010000000000000000000000000001 02 40 00 80 eth0

@@ -31,9 +31,9 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
 
 /// Returns whether the store is far enough below its quota for the NOSPACE alarm to be cleared. A quota of 0 means no quota.
 ///
-/// At least a tenth of the quota must be free, and enough for a large object, or the next few writes would raise the alarm again. No more
-/// than a fifth is ever required. More might never become free, because a compaction merges all files only while more than four fifths are
-/// used.
+/// The free part of the quota must be at least a tenth, and must hold a large object, or the next few writes would raise the alarm again.
+/// The requirement is capped at a fifth of the quota. A larger share might never become free, because a compaction merges all of the
+/// store's files only while more than four fifths of the quota are used.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes == 0
         || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alarm_is_cleared_when_its_cause_is_gone() {
+    fn store_nospace_and_corruption_alarms_are_cleared_only_when_their_cause_is_gone() {
         use AlarmKind::{Corrupt, NoSpace};
         for (kind, owner, used, quota, expected) in [
             (NoSpace, Owner::Own, 95, 100, false),

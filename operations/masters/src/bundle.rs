@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bundle_of_shared_files_round_trips_through_json_and_disk() {
+    fn ca_and_key_files_shared_by_all_masters_round_trip_through_json_and_disk() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for name in ["tls/ca.crt", "tls/ca.key", "tls/etcd/peer-ca.key"] {
             write_private(&from.path().join(name), name.as_bytes()).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn bundle_with_missing_or_unknown_files_is_refused() {
+    fn bundle_of_the_masters_shared_keys_is_rejected_if_a_file_is_missing_or_unknown() {
         let check = |json: &str, expect: &str| {
             let error = Bundle::from_json(json.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expect), "{error}");

@@ -47,7 +47,8 @@ impl Contents {
     }
 }
 
-/// The API's objects in a member's data. Without the file of the root key, Secrets are left out.
+/// Reads the Kubernetes objects from the data of a stopped store member. Secrets are left out unless `root_key` gives the file with the
+/// root encryption key.
 pub(crate) fn objects(member: &StoppedMember, root_key: Option<&Path>) -> Result<Vec<Entry>> {
     let stored = member.range(KeyRange::prefix("/"))?;
     let mut objects = Vec::from_iter(stored.into_iter().map(|kv| Entry {

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn diff_lists_the_creations_updates_and_deletions_that_only_the_old_data_has() {
+    fn diff_of_a_repaired_masters_old_data_lists_the_changes_that_the_cluster_does_not_have() {
         let old = [
             ("same", "a", 2),
             ("updated", "b", 8),

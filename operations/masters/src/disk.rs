@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_disk_state_has_its_own_problem_message() {
+    fn masters_disk_health_check_has_a_distinct_message_for_each_kind_of_disk_problem() {
         let cause = |change: fn(&mut DiskStatus)| {
             let mut disk = DiskStatus::default();
             disk.enough_inodes = 320;

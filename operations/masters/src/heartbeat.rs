@@ -64,8 +64,8 @@ fn has_stepped_back(store: &Store) -> bool {
     disk.is_low && !disk.blocks_writes
 }
 
-/// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master steps down. After a step-down,
-/// the lease is left to expire.
+/// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master withdraws from serving because
+/// its disk is low on space. In the latter case, the lease is left to expire.
 async fn keep_one(
     store: &Store,
     name: &str,

@@ -61,7 +61,7 @@ pub struct DryRun<T> {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinResponse {
-    /// The masters' keys, encrypted with the token's secret; hexadecimal digits.
+    /// The keys that all masters share, encrypted with the join token's secret and encoded in hexadecimal.
     #[serde(rename = "sealed")]
     pub encrypted: String,
     /// Name and peer URL of every member.

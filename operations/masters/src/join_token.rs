@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_round_trip_through_their_text_form() {
+    fn join_token_round_trips_through_its_text_form() {
         let token = JoinToken {
             ca_hash: [7; 32],
             bootstrap: BootstrapToken::random(),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_token_is_rejected_with_a_reason() {
+    fn malformed_join_token_is_rejected_with_a_reason() {
         let check = |text: &str, expect: &str| {
             let error = text.parse::<JoinToken>().err().expect("no token");
             assert!(format!("{error:#}").contains(expect), "{text}: {error:#}");

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_for_the_journal_is_rated_scarce_and_then_critical_as_disk_or_quota_fills_up() {
+    fn space_for_the_change_journal_is_rated_scarce_and_then_critical_as_disk_or_quota_fills_up() {
         // All in MiB. The reserve on the disk is 64.
         for (used, quota, free, expected) in [
             (790, 1000, 5000, Space::Enough),

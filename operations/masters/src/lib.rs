@@ -1,15 +1,17 @@
-//! masters: what makes a server one of several masters: its member of the store, joining, backups, restore and reset.
+//! masters: the code that lets a server be one of several masters. It covers the server's member of the store, joining, backups, restore
+//! and reset.
 //!
-//! This crate connects the store's membership with the cluster's certificates and the API, each of which keeps its own rules. It must not
-//! know the command line, which the binary turns into [`Options`]. Decisions have typed errors. Procedures such as a join or a restore only
-//! report to an operator which step failed, as an `anyhow` chain.
+//! This crate connects the store's membership with the cluster's certificates and with the API server, and leaves the rules of those three
+//! to their own crates. It must not know the command line, which the binary turns into [`Options`]. Functions that make decisions have
+//! typed errors. Procedures such as a join or a restore only report to an operator which step failed, as an `anyhow` chain.
 //!
-//! A new master verifies the cluster by the hash in its token and calls `POST /xebec/masters`. It receives the files that all masters share
-//! (`bundle`), encrypted with the token's secret; its member starts as a learner and votes once it has caught up. The store holds the same
-//! files, encrypted with the server token (`stored_keys`); a CA rotation replaces them there (`certificates`, ADR 0033). Each master keeps
-//! a heartbeat under a lease (`heartbeat`), from which the leader writes the endpoints of `default/kubernetes`. A restore or reset
-//! (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former masters. A `witness` is a member that has none of
-//! the shared files.
+//! A new master verifies the cluster by the CA hash in its token, and calls `POST /xebec/masters`. It receives the files that all masters
+//! share (`bundle`), encrypted with the token's secret. Its store member starts as a learner, and votes once it has caught up. The store
+//! holds the same files, encrypted with the server token (`stored_keys`), and a CA rotation replaces them there (`certificates`, ADR 0033).
+//!
+//! Each master keeps a heartbeat key under a lease (`heartbeat`). From these keys, the leader writes the endpoints of the Service
+//! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former masters. A
+//! `witness` is a store member that has none of the shared files.
 
 mod admission;
 mod alarms;

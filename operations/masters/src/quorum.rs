@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reset_is_advised_only_if_there_is_no_leader_and_no_majority_responds() {
+    fn cluster_reset_is_advised_only_if_there_is_no_leader_and_no_majority_of_masters_responds() {
         for (hears_leader, responding, voters, expected) in [
             (true, 1, 3, false),
             (false, 2, 3, false),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_with_a_new_address_does_not_count_towards_the_majority() {
+    fn quorum_advice_does_not_count_a_master_whose_address_has_changed_towards_the_majority() {
         assert!(explanation(false, true, 2, 3).0.contains("new address"));
         assert!(explanation(false, true, 3, 3).1.starts_with("wait"));
     }

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn running_cluster_cannot_skip_a_minor_version() {
+    fn upgrade_or_downgrade_of_a_running_cluster_cannot_skip_a_minor_version() {
         for (from, to, first) in [
             ("0.1.0", "0.2.7", None),
             ("0.2.7", "0.1.0", None),

@@ -57,8 +57,8 @@ pub struct Cluster {
     controllers: ControllerList,
     store: MemoryStore,
     header: Header,
-    /// The admission webhooks of the loaded state, held back until the start is finished. Their servers do not run yet, so they would block
-    /// the start.
+    /// The admission webhook configurations from the saved state that the cluster was started with. They are not stored until the start has
+    /// finished, because their servers do not run yet and they would block the start.
     webhooks: Vec<Entry>,
     /// A guard that keeps the scheduler and the controllers running for as long as it exists.
     _leadership: Box<dyn Send>,

@@ -1,4 +1,4 @@
-//! The command of `xebec run`: its environment, its signals and its exit status.
+//! Runs the user's command for `xebec run`: sets its environment, forwards signals to it, and returns its exit status.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};

@@ -36,8 +36,8 @@ pub const NAME: &str = "xebec";
 pub const COMMAND: &str = "test-node";
 /// The agent's data directory, in the node's temporary directory.
 const DATA: &str = "data";
-/// The agent's flags for disk eviction and image garbage collection. The defaults are percentages of the disk, which a developer's machine
-/// seldom has free.
+/// The flags that set the test node's thresholds for eviction and image garbage collection. The default thresholds require a percentage of
+/// the disk to be free, which is seldom the case on a developer's machine.
 const DISK_FLAGS: [&str; 2] = [
     "--eviction-hard=memory.available<100Mi,nodefs.available<256Mi,imagefs.available<256Mi",
     "--image-gc-high-threshold=100",

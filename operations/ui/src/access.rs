@@ -1,8 +1,8 @@
-//! Access control for the web page. It is needed because other users of the machine can reach loopback too, and so can every site in the
-//! same browser.
+//! Access control for the web UI. It is needed because other users of the machine can reach loopback too, and so can every site in the same
+//! browser.
 //!
-//! The link's token works once, and is exchanged for a session token that the page sends in a header. A cookie would also be sent to every
-//! other port of loopback.
+//! The link that opens the UI contains a token that works once. The page exchanges it for a session token, which it sends in a header. A
+//! cookie is not used, because the browser would also send it to every other port on loopback.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use http::HeaderMap;

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_allowed_query_parameters_are_forwarded_to_the_journal_api() {
+    fn web_ui_forwards_only_allowed_query_parameters_to_the_change_history_api() {
         let check = |query: &str, expect: Option<&str>| {
             let expect = expect.map(|rest| format!("/apis/history.xebec.io/v1/{rest}"));
             assert_eq!(path(query), expect);

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_workload_row_shows_the_root_cause() {
+    fn web_ui_shows_the_root_cause_of_a_failing_workload() {
         let warning = |uid: &str| json!({"kind": "Event", "type": "Warning", "involvedObject": {"uid": uid}, "message": "warned"});
         let waiting = |reason: &str| {
             let (state, last) = (

@@ -67,7 +67,7 @@ async fn enabled() -> (Front, tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn every_method_requires_an_authenticated_user() {
+async fn etcd_api_methods_require_an_authenticated_user_when_authentication_is_enabled() {
     let (front, _dir) = enabled().await;
     for method in METHODS.iter() {
         // As much as passes validation: a first field that is a key, or a message with one.
@@ -88,7 +88,7 @@ async fn every_method_requires_an_authenticated_user() {
 }
 
 #[tokio::test]
-async fn revoking_a_role_rejects_a_request_in_flight() {
+async fn revoking_an_etcd_users_role_rejects_that_users_request_in_flight() {
     let (front, _dir) = enabled().await;
     let token = auth(&front, "", "authenticate", json!({"name": "other"})).await;
     let credentials = Credentials::Token(HeaderValue::from_str(&token).unwrap());

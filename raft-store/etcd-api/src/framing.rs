@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_are_joined_into_one_message() {
+    fn grpc_message_is_reassembled_from_body_chunks_and_bad_framing_is_rejected() {
         let check = |pieces: &[&'static [u8]], expect: Result<&str, &str>| {
             let mut framing = Framing::new(4);
             let mut taken = pieces

@@ -66,7 +66,7 @@ pub struct Front {
     pub(crate) options: Arc<Options>,
     pub(crate) metrics: Metrics,
     pub(crate) auth: Arc<AuthCache>,
-    /// The credentials of the call that this clone serves.
+    /// The credentials of the caller. The server is cloned for each call, and each clone holds the credentials of its own call.
     pub(crate) credentials: Option<Credentials>,
     /// The semaphore that limits the number of watchers of all clients together.
     pub(crate) watchers: Arc<Semaphore>,

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn every_method_has_a_fuzz_target() {
+    fn every_grpc_method_of_the_etcd_api_has_a_fuzz_target() {
         for method in crate::methods::METHODS {
             let name = format!("{}/{}", method.service, method.name);
             let mut rows = requests::PROTOBUF.iter();

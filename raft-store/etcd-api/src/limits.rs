@@ -1,4 +1,4 @@
-//! The bounds of the API that are not etcd's flags, in one place; those of the store are in `raft_store::limits`.
+//! The limits of the etcd API that are not set by etcd's flags. The store's own limits are in `raft_store::limits`.
 
 /// The maximum number of concurrent streams on a connection (etcd's `--max-concurrent-streams` has no limit). Clients wait before they open
 /// further streams.

@@ -16,7 +16,7 @@ use crate::error::status;
 use crate::front::{CLUSTER_VERSION, ETCD_VERSION, Front};
 use crate::until::until;
 
-/// Largest part of a snapshot's stream, as in etcd.
+/// The maximum number of snapshot bytes in one message of the `Snapshot` response stream, as in etcd.
 const SNAPSHOT_PART_BYTES: usize = 32 * 1024;
 /// The length of the SHA-256 checksum at the end of a snapshot.
 const CHECKSUM_BYTES: u64 = 32;

@@ -1,5 +1,5 @@
-//! Ends the streams of clients that require a leader (`WithRequireLeader`) once there has been none for too long, for every method. This
-//! module handles frames, and does not know their content.
+//! Ends the streams of clients that require a leader (`WithRequireLeader`) once the cluster has had no leader for too long. This applies to
+//! every method. The module handles the frames of a response body, and does not know their content.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/interceptor.go`.
 

@@ -1,6 +1,7 @@
 //! Serves gRPC and HTTP on one port, with or without TLS, until the etcd API front end is shut down.
 //!
-//! Slow work runs on the caller's runtime, because a connection may be served on the store's own thread.
+//! A connection may be served on the store's own thread, which must not be held up. So slow work runs on the tokio runtime from which the
+//! listener was started.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
@@ -90,10 +91,11 @@ impl Service {
 }
 
 impl Front {
-    /// Serves clients on a listener until the front is shut down and their requests are answered.
+    /// Serves clients on `listener` until this etcd API server is shut down and their requests have been answered.
     ///
     /// # Errors
-    /// The listener failed permanently.
+    ///
+    /// Fails if the listener has failed permanently.
     pub async fn serve(
         &self,
         listener: TcpListener,

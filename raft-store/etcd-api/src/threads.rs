@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_threads_use_the_cores_that_raft_does_not_need() {
+    fn etcd_api_serves_clients_on_dedicated_threads_only_if_raft_leaves_spare_cpu_cores() {
         let check = |offer, cores, expect| assert_eq!(own_threads(offer, cores), expect);
         check(Endpoints::Everything, 1, 0);
         check(Endpoints::Everything, 2, 0);

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_read_again_when_its_files_change() {
+    fn tls_server_certificate_is_reloaded_when_its_files_change() {
         let folder = tempfile::tempdir().unwrap();
         let files = TlsFiles {
             cert_file: folder.path().join("crt"),

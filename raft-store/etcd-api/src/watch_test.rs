@@ -61,7 +61,7 @@ async fn said(
 }
 
 #[tokio::test]
-async fn watchers_per_stream_are_limited() {
+async fn number_of_watchers_on_one_etcd_watch_stream_is_limited() {
     let options = Options {
         max_watchers_per_stream: 2,
         ..Options::default()
@@ -74,7 +74,7 @@ async fn watchers_per_stream_are_limited() {
 }
 
 #[tokio::test]
-async fn watchers_across_all_streams_are_limited() {
+async fn total_number_of_watchers_across_all_etcd_watch_streams_is_limited() {
     let options = Options {
         max_watchers: 3,
         ..Options::default()
@@ -102,7 +102,7 @@ async fn watchers_across_all_streams_are_limited() {
 }
 
 #[tokio::test]
-async fn progress_of_a_stream_without_watchers_is_the_current_revision() {
+async fn progress_request_on_a_watch_stream_without_watchers_returns_the_current_revision() {
     let (front, _dir) = front(Options::default()).await;
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
     let progress = pb::WatchRequest {

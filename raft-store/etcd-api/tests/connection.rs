@@ -83,7 +83,7 @@ fn prefix(key: &str, end: &str, limit: i64) -> pb::RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_of_every_size_round_trip() {
+async fn etcd_put_and_range_round_trip_values_from_empty_to_one_megabyte() {
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);
     for size in [0, 1, 255, 1024, 16_384, 65_536, 1_000_000] {
@@ -107,7 +107,7 @@ async fn values_of_every_size_round_trip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_carry_their_grpc_code_and_message() {
+async fn etcd_api_errors_reach_the_client_with_their_grpc_code_and_message() {
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone());
     let refused = kv.put(put("", "v")).await.unwrap_err();
@@ -176,7 +176,7 @@ async fn client_does_not_mistake_a_partial_snapshot_for_a_complete_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_calls_share_a_connection() {
+async fn thousands_of_concurrent_etcd_calls_succeed_on_one_connection() {
     let server = server().await;
     let calls = (0..2000).map(|number| {
         let mut kv = KvClient::new(server.channel.clone());
@@ -196,7 +196,7 @@ async fn many_calls_share_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_run_alongside_unary_calls_and_end_when_the_server_stops() {
+async fn etcd_watch_streams_run_alongside_unary_calls_and_end_when_the_server_stops() {
     let server = server().await;
     let create = pb::WatchCreateRequest {
         key: "w/".into(),
@@ -262,7 +262,7 @@ async fn ask_and_do_not_read(address: std::net::SocketAddr, streams: usize) -> i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_ranges_arrive_complete_and_use_little_memory() {
+async fn large_etcd_range_responses_arrive_complete_and_use_little_memory() {
     const KEYS: usize = 24;
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_at_any_byte_and_page_cycles_are_detected() {
+    fn bbolt_reader_detects_a_file_truncated_at_any_byte_and_pages_that_form_a_cycle() {
         let mut file = sample();
         assert_eq!(read(&file).unwrap(), [("k".into(), "v".into())]);
         for cut in HEADER + 4..file.len() {
@@ -234,7 +234,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
         #[test]
-        fn damaged_file_causes_no_panic_or_hang(changes in prop::collection::vec((0..4 * PAGE, any::<u8>()), 1..12)) {
+        fn damaged_bbolt_file_causes_no_panic_or_hang(changes in prop::collection::vec((0..4 * PAGE, any::<u8>()), 1..12)) {
             let mut file = sample();
             changes.into_iter().for_each(|(at, byte)| file[at] = byte);
             prop_assert!(!matches!(read(&file), Err(Error::Io(_))));

@@ -19,7 +19,8 @@ use bbolt::Database;
 
 /// The last version of etcd whose schema is known.
 const NEWEST: (u32, u32) = (3, 7);
-/// The sector size. A database's size is a multiple of it, so the file's length shows whether a checksum follows.
+/// The sector size in bytes. The size of a bbolt database is a multiple of it, so a snapshot file's length shows whether a checksum is
+/// appended to the database.
 const SECTOR: u64 = 512;
 /// The length of a key in the history: revision, `_`, sub-revision. The key of a deletion has an additional `t` at the end.
 const REVISION_KEY: usize = 17;

@@ -10,7 +10,7 @@ fn open(path: &Path, expected: Option<u64>) -> Result<DataDir, String> {
 }
 
 #[test]
-fn opening_removes_state_directories_that_were_replaced_or_never_became_current() {
+fn opening_a_data_directory_removes_state_databases_that_were_replaced_or_never_adopted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path();
     let make = |name: &str| fs::create_dir(path.join(name)).unwrap();

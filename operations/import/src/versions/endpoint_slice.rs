@@ -1,4 +1,4 @@
-//! EndpointSlices of `v1beta1`, in which Kubernetes 1.30 still stores them.
+//! Converts stored EndpointSlices from `v1beta1` to `v1`. Kubernetes 1.30 still stores them as `v1beta1`.
 //!
 //! Upstream: `pkg/apis/discovery/v1beta1/conversion.go`.
 

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suggested_fix_matches_the_detected_firewall() {
+    fn firewall_check_suggests_a_command_for_the_kind_of_firewall_that_it_detects() {
         let (reject, ufw) = (
             json!({"reject": {}}),
             json!({"jump": {"target": "ufw-before-input"}}),

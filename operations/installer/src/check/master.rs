@@ -8,7 +8,8 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use node::PreflightFailure;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of the connection. It is shorter than that of the response, so that the error can name each address of the master.
+/// The timeout for connecting to the master. It is shorter than the timeout for the master's response, so that the error can list each of
+/// the master's addresses that was tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The clock difference in seconds above which a warning is shown. It is more than the rounding of the response header and a slow response
 /// can explain.

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_path_counts_as_writable_if_it_could_be_created() {
+    fn preflight_check_accepts_a_missing_path_as_writable_if_it_could_be_created() {
         let kind = |outcome: io::Result<()>| outcome.err().map(|error| error.kind());
         let temporary = std::env::temp_dir();
         assert_eq!(kind(folder(&temporary.join("absent/absent"))), None);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn permission_denied_on_a_path_is_fatal_only_for_root() {
+    fn preflight_check_treats_permission_denied_on_a_path_as_fatal_only_when_run_as_root() {
         for (kind, is_root, is_fatal) in [
             (ErrorKind::PermissionDenied, false, false),
             (ErrorKind::PermissionDenied, true, true),

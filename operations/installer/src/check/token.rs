@@ -56,8 +56,8 @@ impl CheckError {
 /// Checks that the cluster at `url` accepts the join token. If it does, returns the cluster's verdict on whether it would admit this
 /// machine, which `applicant` describes.
 ///
-/// A token that cannot be verified counts like a master that cannot be reached. It is an error, except for a pre-shared token, with which
-/// machines may start in any order.
+/// If the master cannot verify the token, that is treated as if the master were unreachable. Both are errors, unless the token is a
+/// pre-shared one, because machines with such a token may start in any order.
 pub async fn check(
     role: &Role,
     url: &str,
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unavailable_master_is_a_reason_to_try_another_address() {
+    fn join_token_check_tries_another_address_only_if_the_master_reports_that_it_is_unavailable() {
         let why = || "no leader".to_owned();
         let generated = |error: EnrollError| CheckError::Generated(error.into());
         assert!(CheckError::PreShared(ExchangeError::Unavailable(why())).is_unavailable());

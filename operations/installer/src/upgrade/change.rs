@@ -17,7 +17,8 @@ pub struct Change<'a> {
     pub to: Build,
 }
 
-/// The failure of a machine whose return to its former build has failed too, or has lost its connection and may still succeed.
+/// The error for a machine that did not become healthy after an upgrade, and whose rollback to its former build was not confirmed. Either
+/// the rollback failed too, or the connection was lost and the rollback may still succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} did not become healthy, and its return to {build} was not confirmed")]
 struct NotReverted {
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_names_the_version_that_can_resume_and_the_machine_that_may_be_down() {
+    fn advice_after_a_failed_upgrade_says_how_to_resume_and_which_machine_may_be_down() {
         let machine = &Machine {
             name: "second".into(),
             address: [192, 0, 2, 1].into(),

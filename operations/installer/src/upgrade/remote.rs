@@ -180,7 +180,7 @@ mod tests {
     struct Service {
         process: std::process::Child,
         directory: PathBuf,
-        /// Shell functions that replace further programs of the machine.
+        /// Definitions of shell functions with which a test replaces programs that the upgrade script calls, such as `install`.
         functions: &'static str,
     }
 
@@ -255,7 +255,8 @@ mod tests {
         }
     }
 
-    /// The test uses `sh` in place of the service's binary, so the data conversion runs the script `convert-data` in the working directory.
+    /// Checks that a rollback converts the data while the service is stopped, and restarts the service even if the conversion fails. The
+    /// test uses `sh` in place of the service's binary, so the data conversion runs the script `convert-data` in the working directory.
     #[test]
     fn rollback_converts_the_data_while_the_service_is_stopped_and_restarts_it_even_on_failure() {
         for (status, installed) in [(0, "older"), (1, "newer")] {
@@ -284,9 +285,10 @@ mod tests {
         }
     }
 
-    /// A failing `install` stands for the full disk.
+    /// Checks that the old binary can be put back on a full disk. The test simulates the full disk by replacing the program `install` with
+    /// a shell function that writes a partial file and fails.
     #[test]
-    fn failed_switch_is_reverted_on_a_full_disk_and_leaves_no_partial_file() {
+    fn failed_upgrade_restores_the_old_binary_on_a_full_disk_and_leaves_no_partial_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().canonicalize().unwrap();
         std::fs::create_dir(path.join("xebec.staged")).unwrap();
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_upgrade_converts_the_data_back_only_if_the_new_version_has_rewritten_store_json() {
+    fn failed_upgrade_converts_the_data_back_only_if_the_new_version_has_changed_its_format() {
         // The format after the switch, the conversion's exit status, whether the conversion runs, and whether the new binary stays.
         for (format, status, converts, stays) in [
             ("2", 1, false, false),

@@ -176,7 +176,7 @@ fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn service_waits_for_the_mounts_that_its_symlinks_point_to() {
+    fn systemd_service_waits_for_the_mounts_of_its_data_directories_and_of_their_symlink_targets() {
         let root = tempfile::tempdir().unwrap();
         let (data, disk) = (root.path().join("100% data"), root.path().join("disk"));
         std::fs::create_dir_all(data.join("agent")).unwrap();

@@ -38,9 +38,9 @@ use times::Times;
 const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; if it is full, lower --continuous-backup-retention; it is retried";
 /// How long the store's changes are collected into one segment of the continuous backup.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
-/// The interval of two routine tasks of the continuous backup: the leader records in the archive that the store has had no changes, and
-/// checks that the archive still has its snapshot. The interval is far below the five minutes of history that the store keeps after a
-/// compaction.
+/// The interval of two routine tasks of the continuous backup. While there are no changes to upload, the leader records the backup's
+/// position in the store. It also checks that the archive still has the newest snapshot. The interval is far below the five minutes of
+/// history that the store keeps after a compaction.
 const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
 
 pub struct Options {

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_exported_after_their_namespace_and_before_their_workloads() {
+    fn export_orders_persistent_volume_claims_after_namespaces_and_before_workloads() {
         let kinds = [
             "Namespace",
             "PersistentVolume",

@@ -15,8 +15,8 @@ const DELAYS_PER_DURATION: u32 = 30;
 /// A Lease renewal is delayed by at most the time since the previous renewal divided by this number, so that the holder can keep its
 /// renewal rate.
 const DELAYS_PER_INTERVAL: u32 = 4;
-/// A renewal is late, and is not delayed, if more than the Lease's duration divided by this number has passed since the previous one. Its
-/// holder may have further Leases to renew.
+/// A Lease renewal counts as late if the time since the previous renewal exceeds the Lease's duration divided by this number. A late
+/// renewal is not delayed for batching, because the Lease's holder may have further Leases to renew.
 const LATE_PER_DURATION: u32 = 3;
 
 /// Returns the key and the new value, if the transaction writes nothing but one Lease.

@@ -15,7 +15,8 @@ const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration:
 /// The first retry delay. Where retries back off, each further delay is twice as long.
 pub const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
-/// How often a join request is repeated after it got no response, as when the master dies. The name may lead to another master then.
+/// The number of times that a join request is repeated after it got no response, as when the master dies. On a retry, the master's host
+/// name may resolve to another master.
 const LOST_RETRIES: u32 = 2;
 
 /// The decision to make another attempt after a delay.
@@ -64,7 +65,8 @@ pub async fn run<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// Decides on a retry of the exchange of a pre-shared token. There is no timeout, because such machines may start in any order.
+/// Decides whether and when to retry the exchange of a pre-shared token for a join token after `error`. The retries have no timeout,
+/// because machines with a pre-shared token may start in any order.
 pub fn after_exchange(error: &ExchangeError, _elapsed: Duration) -> Option<Retry> {
     let cause = match error {
         ExchangeError::Unavailable(_) => Cause::Unavailable(error.to_string()),
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_requests_and_unavailable_responses_are_counted_separately() {
+    fn join_retries_after_no_response_are_counted_separately_from_those_after_a_503() {
         let errors = [
             response(503),
             lost(),
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn join_request_is_repeated_if_its_lost_attempt_has_added_the_member_meanwhile() {
+    fn join_request_is_retried_if_an_earlier_unanswered_attempt_has_already_added_the_member() {
         let after_lost_attempt = |error: raft_store::Error| {
             delays(&[lost(), response(add_status(error).code)], Duration::ZERO)[1]
         };
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn exchange_waits_for_a_master_without_a_timeout_but_not_with_a_wrong_token() {
+    fn pre_shared_token_exchange_is_retried_without_a_timeout_unless_the_token_is_wrong() {
         let cause = |error: ExchangeError| {
             after_exchange(&error, UNAVAILABLE_TIMEOUT).map(|retry| retry.cause)
         };
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_request_waits_only_for_an_unavailable_master_and_only_until_the_timeout() {
+    fn request_for_the_cluster_ca_is_retried_until_the_timeout_only_if_the_master_is_unavailable() {
         let unavailable = EnrollError::MasterUnavailable("no leader".into());
         assert!(after_ca_request(&unavailable, Duration::ZERO).is_some());
         assert_eq!(after_ca_request(&unavailable, UNAVAILABLE_TIMEOUT), None);
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn retry_reports_its_cause_with_the_matching_advice_and_the_last_error_is_returned() {
+    async fn join_retry_loop_reports_each_cause_with_its_advice_and_returns_the_last_error() {
         for (cause, expected) in [
             (Cause::Unavailable("why".into()), Some(UNAVAILABLE_FIX)),
             (Cause::Unreachable("why".into()), Some("start it")),

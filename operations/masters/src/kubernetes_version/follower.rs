@@ -26,7 +26,7 @@ const SLOW_TURN: Duration = Duration::from_secs(120);
 pub struct Follower {
     pub store: Store,
     pub name: String,
-    /// The features with which this master has started.
+    /// The Kubernetes version and feature gates with which this master has started.
     pub running: Features,
     /// Whether this master's admission configuration has a `staticManifestsDir`.
     pub has_admission_manifests: bool,

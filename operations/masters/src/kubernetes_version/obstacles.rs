@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn downgrade_is_blocked_only_by_newer_fields_and_kinds_that_users_chose_to_use() {
+    fn kubernetes_downgrade_is_blocked_only_by_newer_fields_and_kinds_that_users_chose_to_use() {
         let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
         let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
         let with_policy =

@@ -139,7 +139,7 @@ mod tests {
     use crate::join_token::BootstrapToken;
 
     #[test]
-    fn handshake_succeeds_only_if_both_sides_have_the_same_token_and_role() {
+    fn pre_shared_token_handshake_succeeds_only_if_both_sides_have_the_same_token_and_role() {
         let granted = JoinToken {
             ca_hash: [7; 32],
             bootstrap: BootstrapToken::random(),

@@ -21,7 +21,7 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
 }
 
 #[test]
-fn every_member_fault_is_reported_and_lowers_the_failure_tolerance() {
+fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tolerance() {
     let cases: [(usize, Fault, usize, &str); 12] = [
         (1, |_| {}, 0, ""),
         (2, |_| {}, 0, "redundancy"),

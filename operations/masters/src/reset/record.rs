@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn former_members_are_told_to_stop_unless_the_restored_cluster_is_only_a_copy() {
+    fn restore_tells_the_former_masters_to_stop_unless_it_only_creates_a_copy_of_the_cluster() {
         let member = |name: &str, url: &str| Member {
             name: name.to_owned(),
             peer_urls: vec![url.to_owned()],

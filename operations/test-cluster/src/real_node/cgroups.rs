@@ -64,7 +64,8 @@ pub(super) fn enter(parent: &Path, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the cgroups of a temporary directory, if it is a node's. Their processes must have ended.
+/// If `directory` is the temporary directory of a test node, removes the cgroups that are named after it. The processes in those cgroups
+/// must have ended.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     match directory
         .file_name()

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn load_balancer_row_explains_why_an_address_or_port_is_not_served() {
+    fn web_ui_explains_why_an_address_or_port_of_a_load_balancer_service_is_not_served() {
         let pooled =
             json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress"});
         let pending = json!({"type": "xebec.io/LoadBalancer", "status": "False", "message": "the pool is empty"});

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_problem_has_a_cause_and_a_fix() {
+    fn web_ui_shows_every_node_problem_with_a_cause_and_a_fix() {
         let of = |conditions: &[(&str, &str, &str)]| {
             let json = |(kind, status, message): &_| json!({"type": kind, "status": status, "message": message});
             let conditions: Vec<_> = conditions.iter().map(json).collect();

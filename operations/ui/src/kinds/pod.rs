@@ -96,8 +96,8 @@ fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| pod.list(&["status", list]))
 }
 
-/// Returns the severity level of the pod's state, and a message with its cause. For an error, that message is final. For a warning, an
-/// Event may provide a better one.
+/// Returns the severity level of the pod's state, and a message with its cause. If the level is an error, the message is shown as it is. If
+/// the level is a warning, the message may be replaced by a better one from an Event.
 fn diagnose(pod: &Value) -> (Level, String) {
     let (phase, message) = (
         pod.text(&["status", "phase"]),

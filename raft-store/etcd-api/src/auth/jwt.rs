@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unexpired_tokens_with_the_right_key_and_method_are_accepted() {
+    fn jwt_is_accepted_only_if_unexpired_and_signed_with_the_right_key_and_algorithm() {
         let [own, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let (private, public) = (own.serialize_pem(), own.public_key_pem());
         let claims = Claims {

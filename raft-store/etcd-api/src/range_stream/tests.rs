@@ -61,7 +61,7 @@ fn told(status: Status) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn merged_range_stream_chunks_equal_the_response_or_error_of_range() {
+async fn range_stream_returns_the_same_data_or_error_as_a_single_range_call() {
     let (front, _dir) = front(Options::default()).await;
     let past = fill(&front, 1).await;
     let now = fill(&front, 2).await;
@@ -103,7 +103,7 @@ async fn merged_range_stream_chunks_equal_the_response_or_error_of_range() {
 }
 
 #[tokio::test]
-async fn range_stream_keeps_its_revision_or_ends_with_the_compaction_error() {
+async fn range_stream_reads_one_revision_despite_concurrent_writes_or_fails_if_it_is_compacted() {
     let (front, _dir) = front(Options::default()).await;
     fill(&front, 0).await;
     for (byte, limit, compacts, fails) in [

@@ -192,8 +192,8 @@ fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
     starts
 }
 
-/// A period of time to any moment of which the cluster can be restored, because the backup archive has a snapshot and all later segments of
-/// changes for it.
+/// A period of time that the backup archive covers: the cluster can be restored to any moment in it. The archive has a snapshot from the
+/// start of the period, and all changes from then until its end.
 pub struct Window {
     pub timeline: u32,
     pub from: Timestamp,

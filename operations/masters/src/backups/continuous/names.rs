@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_is_restorable_up_to_the_first_gap_in_its_segments() {
+    fn continuous_backup_is_restorable_up_to_the_first_gap_in_the_changes_after_its_snapshot() {
         let cases: [(&[(i64, i64)], i64); 6] = [
             (&[], 10),
             (&[(0, 5), (5, 10)], 10),

@@ -23,7 +23,7 @@ async fn segments(cluster: &Cluster) -> Vec<SegmentName> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_to_a_random_moment_equals_the_state_at_that_moment() {
+async fn point_in_time_restore_to_a_random_moment_equals_the_stores_state_at_that_moment() {
     for seed in 0..std::env::var("BACKUP_SEEDS").map_or(2, |count| count.parse().unwrap()) {
         println!("seed {seed}");
         let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::start(3).await);
@@ -88,7 +88,7 @@ async fn a_restore_to_a_random_moment_equals_the_state_at_that_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_reported_with_the_last_moment_that_can_be_restored() {
+async fn restore_from_a_damaged_continuous_backup_reports_the_last_moment_that_can_be_restored() {
     let mut cluster = Cluster::start(1).await;
     let [good, _, last] = [
         cluster.upload("a").await,
@@ -203,7 +203,7 @@ async fn compaction_causes_a_backup_gap_only_if_keys_other_than_leases_changed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_survives_a_clock_jump_and_later_deletes_old_backups() {
+async fn clock_jump_deletes_no_continuous_backups_and_old_ones_are_still_pruned_later() {
     let cluster = Cluster::start(1).await;
     let before = cluster.upload("before").await;
     cluster.set_clock_forward(9000 * HOUR);
@@ -307,7 +307,7 @@ async fn continuous_backup_recovers_after_its_archive_is_unwritable_diverges_or_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_key_keeps_its_time_to_live() {
+async fn key_restored_from_a_continuous_backup_keeps_the_ttl_of_its_lease() {
     let cluster = Cluster::start(1).await;
     cluster
         .store()

@@ -40,7 +40,7 @@ fn lowered(restarted: &str) -> Record {
 }
 
 #[test]
-fn masters_restart_one_at_a_time_and_the_leader_last() {
+fn kubernetes_version_change_restarts_the_masters_one_at_a_time_and_the_leader_last() {
     #[rustfmt::skip]
     let cases = [
         // Whether a leads, the members, the living, those that have restarted, whose turn it is, whom a waits for.
@@ -65,7 +65,7 @@ fn masters_restart_one_at_a_time_and_the_leader_last() {
 }
 
 #[test]
-fn downgrade_ends_only_after_a_check_for_blocking_objects_that_follows_the_last_restart() {
+fn kubernetes_downgrade_ends_only_once_objects_were_checked_after_the_last_master_restarted() {
     assert_eq!(lowered("ab").due_check(&view("abc", "abc")), None);
     let (mut record, one_down) = (lowered("ab"), view("abc", "ab"));
     let checked = record.due_check(&one_down).unwrap();

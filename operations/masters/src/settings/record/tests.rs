@@ -82,7 +82,7 @@ fn local_storage_stays_disabled_until_the_flag_is_removed() {
 }
 
 #[test]
-fn restored_copy_leaves_the_api_vip_and_pool_of_the_original_unused_until_it_is_promoted() {
+fn restored_cluster_copy_does_not_use_the_originals_api_vip_or_load_balancer_pool_until_promoted() {
     let flags = "api-vip=192.0.2.9 load-balancer-pool=192.0.2.16/28 network-backend=vxlan";
     let mut record = cluster(flags);
     for _copy_of_a_copy in [false, true] {
@@ -99,7 +99,7 @@ fn restored_copy_leaves_the_api_vip_and_pool_of_the_original_unused_until_it_is_
 }
 
 #[test]
-fn invalid_settings_command_changes_nothing() {
+fn invalid_request_to_change_the_cluster_settings_changes_nothing() {
     for (set, unset, expected) in [
         ("cluster-domain=a", "", "not a setting that can be changed"),
         ("", "vip", "these are: api-vip, "),
