@@ -105,7 +105,8 @@ mod tests {
     use super::next;
 
     #[test]
-    fn node_ttl_annotation_changes_only_when_the_node_count_leaves_the_range_for_its_current_value() {
+    fn node_ttl_annotation_changes_only_when_the_node_count_leaves_the_range_for_its_current_value()
+    {
         for (from, nodes, expect) in [
             (0, 100, 0),
             (0, 101, 1),

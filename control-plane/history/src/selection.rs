@@ -192,7 +192,8 @@ mod tests {
     }
 
     #[test]
-    fn history_query_matches_objects_by_name_but_not_those_of_a_deleted_namespace_of_the_same_name() {
+    fn history_query_matches_objects_by_name_but_not_those_of_a_deleted_namespace_of_the_same_name()
+    {
         let entries = [
             entry("secrets", "shop", "a", "now"),
             entry("secrets", "shop", "b", "now"),

@@ -184,7 +184,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peer_frame_that_declares_a_huge_length_allocates_little_memory_until_its_body_arrives() {
+    async fn peer_frame_that_declares_a_huge_length_allocates_little_memory_until_its_body_arrives()
+    {
         let limit = crate::limits::PEER_FRAME_BYTES;
         let mut left = vec![0; HEADER + 100_000];
         left[..4].copy_from_slice(&u32::try_from(limit).unwrap().to_le_bytes());

@@ -60,7 +60,8 @@ async fn an_invalid_write_still_warns_about_unknown_and_duplicate_fields() {
 }
 
 #[tokio::test]
-async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_object_already_violated() {
+async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_object_already_violated()
+ {
     let server = server_with_a_red_gadget().await;
     let mut crd = gadgets();
     let fields = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
@@ -111,8 +112,7 @@ async fn a_patch_cannot_remove_or_change_the_kind_or_api_version_of_a_custom_res
 }
 
 #[tokio::test]
-async fn patch_of_a_custom_resources_api_version_is_rejected_but_is_ignored_in_a_status_patch()
-{
+async fn patch_of_a_custom_resources_api_version_is_rejected_but_is_ignored_in_a_status_patch() {
     let server = server_with_a_red_gadget().await;
     let path = format!("{GADGETS}/g");
     let patch = json!({"apiVersion": "example.com/v1beta1"});

@@ -312,7 +312,8 @@ mod tests {
     }
 
     #[test]
-    fn cron_job_with_an_irregular_schedule_and_a_huge_starting_deadline_starts_its_last_missed_run() {
+    fn cron_job_with_an_irregular_schedule_and_a_huge_starting_deadline_starts_its_last_missed_run()
+    {
         let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
         let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
         let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;
@@ -360,7 +361,8 @@ mod tests {
     }
 
     #[test]
-    fn cron_job_warning_about_too_many_missed_runs_counts_only_those_within_the_starting_deadline() {
+    fn cron_job_warning_about_too_many_missed_runs_counts_only_those_within_the_starting_deadline()
+    {
         let schedule = Schedule::parse("*/10 * * * *", TimeZone::UTC).expect("a schedule");
         for (deadline, expected) in [(None, true), (Some(86_400), true), (Some(3600), false)] {
             let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);

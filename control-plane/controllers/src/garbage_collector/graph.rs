@@ -328,7 +328,8 @@ mod tests {
     }
 
     #[test]
-    fn garbage_collector_remembers_a_missing_owner_per_reference_until_its_last_dependent_is_gone() {
+    fn garbage_collector_remembers_a_missing_owner_per_reference_until_its_last_dependent_is_gone()
+    {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
         let typo = OwnerReference {
             name: "typo".into(),

@@ -148,7 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_the_exclude_disruption_label_are_ignored_in_deciding_whether_all_nodes_are_down() {
+    fn nodes_with_the_exclude_disruption_label_are_ignored_in_deciding_whether_all_nodes_are_down()
+    {
         let (plain, excluded) = (&json!({}), &json!({EXCLUDED: ""}));
         assert!(states(&[("Unknown", plain), ("False", plain)]).all_are_down());
         assert!(states(&[("Unknown", plain), ("True", excluded)]).all_are_down());

@@ -459,7 +459,8 @@ mod tests {
     }
 
     #[test]
-    fn truncating_an_endpoints_object_removes_addresses_from_each_subset_in_proportion_to_its_size() {
+    fn truncating_an_endpoints_object_removes_addresses_from_each_subset_in_proportion_to_its_size()
+    {
         // The numbers of ready and of other addresses in each subset.
         let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
             let list = |length| Some(vec![EndpointAddress::default(); length]);

@@ -222,7 +222,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn endpoints_made_by_hand_are_mirrored() {
+    fn endpoints_of_a_service_without_a_selector_are_mirrored_to_endpoint_slices() {
         let service = |selector: serde_json::Value| -> Service {
             let value = json!({"metadata": {"name": "db", "namespace": "ns"}, "spec": {"selector": selector}});
             serde_json::from_value(value).expect("a service")

@@ -143,7 +143,8 @@ async fn xebec_serves_load_balancers_itself_if_metallbs_pod_has_no_cluster_role_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_metallb_has_no_pods() {
+async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_metallb_has_no_pods()
+ {
     let cluster = with_metallb().await;
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;

@@ -208,7 +208,7 @@ async fn a_service_gets_endpoints_for_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_made_by_hand_are_mirrored() {
+async fn manually_created_endpoints_are_mirrored_to_endpoint_slices() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<Service>(

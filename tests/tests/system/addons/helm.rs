@@ -131,7 +131,8 @@ fn chart(name: &str, values: Value) -> Value {
 }
 
 #[test]
-fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_chart_object() -> Result<()> {
+fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_chart_object()
+-> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -253,7 +254,8 @@ fn helm_release_installed_by_k3s_is_adopted_and_an_interrupted_upgrade_is_comple
 }
 
 #[test]
-fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding_permits_it() -> Result<()> {
+fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding_permits_it()
+-> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };

@@ -106,8 +106,8 @@ fn each_dra_device_is_allocated_to_only_one_pod_even_after_a_control_plane_crash
 }
 
 #[test]
-fn device_taint_rule_only_reports_devices_with_effect_none_and_evicts_pods_with_no_execute() -> Result<()>
-{
+fn device_taint_rule_only_reports_devices_with_effect_none_and_evicts_pods_with_no_execute()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;

@@ -26,7 +26,8 @@ fn write_large(
 }
 
 #[test]
-fn routine_writes_such_as_leases_and_status_updates_are_left_out_of_the_change_history() -> Result<()> {
+fn routine_writes_such_as_leases_and_status_updates_are_left_out_of_the_change_history()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let operator = "--as=system:serviceaccount:default:operator --as-group=system:masters";

@@ -340,7 +340,8 @@ fn undo_of_a_scale_down_restores_its_persistent_volume_claims() -> Result<()> {
 }
 
 #[test]
-fn undo_restores_a_pvc_even_if_the_history_has_no_record_of_the_request_that_deleted_it() -> Result<()> {
+fn undo_restores_a_pvc_even_if_the_history_has_no_record_of_the_request_that_deleted_it()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},

@@ -101,8 +101,8 @@ fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_st
 }
 
 #[test]
-fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuses_to_start() -> Result<()>
-{
+fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuses_to_start()
+-> Result<()> {
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());
     let (mut masters, _) = three_masters(&network, &[&flag])?;

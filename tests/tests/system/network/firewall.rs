@@ -34,8 +34,8 @@ fn a_pod_reaches_the_api_and_the_agent(kubectl: &Kubectl, master: &Machine) -> R
 }
 
 #[test]
-fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is_blocked() -> Result<()>
-{
+fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is_blocked()
+-> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

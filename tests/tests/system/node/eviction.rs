@@ -44,7 +44,8 @@ fn has_status(kubectl: &Kubectl, pod: &str, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn pods_are_evicted_for_exceeding_limits_for_memory_pressure_and_to_admit_a_critical_pod() -> Result<()> {
+fn pods_are_evicted_for_exceeding_limits_for_memory_pressure_and_to_admit_a_critical_pod()
+-> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

@@ -195,7 +195,8 @@ fn nospace_alarm_that_xebec_0_2_raised_on_a_full_disk_is_cleared_after_an_upgrad
 }
 
 #[test]
-fn previous_release_can_be_upgraded_while_the_disk_is_full_and_rolled_back_afterwards() -> Result<()> {
+fn previous_release_can_be_upgraded_while_the_disk_is_full_and_rolled_back_afterwards() -> Result<()>
+{
     upgrade_on_a_full_disk(RELEASES[RELEASES.len() - 1])
 }
 

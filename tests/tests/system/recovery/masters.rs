@@ -237,7 +237,8 @@ fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_dir
 }
 
 #[test]
-fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variables() -> Result<()> {
+fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variables() -> Result<()>
+{
     let cluster = Cluster::control_plane()?;
     // Nothing listens there.
     let proxy = format!("http://127.0.0.1:{}", tests::free_port()?);

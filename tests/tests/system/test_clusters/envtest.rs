@@ -106,7 +106,8 @@ impl Environment {
 }
 
 #[test]
-fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_restart() -> Result<()> {
+fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_restart() -> Result<()>
+{
     let env = Environment::new("")?;
     // If Node replaced RBAC, the anonymous health check would fail.
     let more = "--feature-gates=Any=true --v 2 --authorization-mode=Node";
@@ -166,7 +167,8 @@ fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_rest
 }
 
 #[test]
-fn envtest_runs_the_garbage_collector_if_enabled_and_exits_when_its_parent_is_killed() -> Result<()> {
+fn envtest_runs_the_garbage_collector_if_enabled_and_exits_when_its_parent_is_killed() -> Result<()>
+{
     let env = Environment::new("--garbage-collection")?;
     let parents = env.start("timeout 1h", "")?;
     env.kubectl

@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use tests::{Cluster, binary, contains, eventually, run, xebec};
 
 #[test]
-fn xebec_kubeconfig_command_grants_a_new_user_a_role_and_merges_clusters_into_one_file() -> Result<()> {
+fn xebec_kubeconfig_command_grants_a_new_user_a_role_and_merges_clusters_into_one_file()
+-> Result<()> {
     let (cluster, folder) = (Cluster::control_plane()?, tempfile::tempdir()?);
     let (admin, kubectl) = (cluster.kubeconfig(), cluster.kubectl()?);
     let with = |file: &Path, command: &str| {

@@ -98,7 +98,8 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
 }
 
 #[test]
-fn server_refuses_a_data_directory_from_a_much_later_xebec_version_and_leaves_it_unchanged() -> Result<()> {
+fn server_refuses_a_data_directory_from_a_much_later_xebec_version_and_leaves_it_unchanged()
+-> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = directory.path().join("server");
     std::fs::create_dir(&server)?;
