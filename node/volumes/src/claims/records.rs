@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_is_in_use_from_the_first_request_until_it_is_unstaged() {
+    fn csi_volume_is_in_use_from_when_a_pod_first_needs_it_until_it_is_unstaged() {
         let directory = tempfile::tempdir().expect("a directory");
         let kubelet_dir = KubeletDir::at(directory.path());
         let volume_data = VolumeData {
