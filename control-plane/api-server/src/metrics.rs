@@ -13,7 +13,8 @@ pub(crate) use requests::{RequestTimer, remove_resources};
 
 /// The metrics that belong to one API server instance. All other metrics are process-wide statics.
 pub(crate) struct Metrics {
-    /// The runtime on which requests run. It is stored because scrapes run on the heavy work pool instead.
+    /// The Tokio runtime on which API requests run. The handle is kept here because metrics scrapes run on a different runtime, the one for
+    /// heavy work.
     pub runtime: Handle,
     pub health_checks: HealthChecks,
 }

@@ -103,7 +103,8 @@ impl Core {
         (outcome, audit_id)
     }
 
-    /// Records the outcome in the audit log. If the log needs the whole body of a list, that is assembled on the heavy work pool.
+    /// Records a request's outcome in the audit log. If the log needs the whole body of a list response, the body is assembled on the
+    /// thread pool for heavy work.
     async fn concluded(
         &self,
         record: Box<Record>,
@@ -259,7 +260,7 @@ impl Core {
         Box::pin(work.in_current_span())
     }
 
-    /// Runs a streaming request. A watch holds its seats only until its response begins.
+    /// Runs a streaming request. A watch holds its flow control seats only until its response begins.
     async fn stream(
         self: &Arc<Self>,
         cx: Context,

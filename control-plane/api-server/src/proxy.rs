@@ -30,10 +30,10 @@ pub(crate) use records::ByRecord;
 
 /// How long a TLS handshake with another server may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of a response body that is fetched from another server. It is ten times the size of a node's report about a few
-/// thousand containers.
+/// The maximum size of a response body that the API server fetches from another server. It is ten times the size of the stats summary of a
+/// node with a few thousand containers.
 const PAGE_BYTES_LIMIT: usize = 32 << 20;
-/// How long another server may take until it begins to respond.
+/// How long the API server waits for another server to begin its response, when it fetches a document on its own behalf.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of bytes of an error response's text that are passed on to the client.
 const ERROR_BYTES_LIMIT: usize = 2048;
@@ -43,7 +43,7 @@ pub(crate) struct Destination {
     pub target: Target,
     /// The TLS configuration that verifies the target. `None` means plain HTTP.
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// Path and query.
+    /// The path and query string to request from the proxied server.
     pub path: String,
     /// The API path prefix through which the client reaches the target server. It is set only for requests to a `proxy` subresource.
     pub proxy_prefix: Option<ProxyPrefix>,
@@ -57,11 +57,12 @@ fn unreachable(to: &Destination, error: impl std::fmt::Display) -> Status {
     Status::new(500, Reason::InternalError, message)
 }
 
-/// Forwards the request of `cx` to `to`. With `as_status`, an error response is converted to a `Status`.
+/// Forwards the client's request in `cx` to the server `to`. If `as_status` is set, an error response from that server is converted to a
+/// `Status`.
 ///
 /// # Errors
 ///
-/// Returns 500 (503 for a proxy request) if the other server is unreachable, and with `as_status` that server's own error.
+/// Returns 500 (503 for a proxy request) if that server is unreachable. If `as_status` is set, also returns that server's own error.
 pub(crate) async fn forward(
     dialer: &Dialer,
     cx: &Context,

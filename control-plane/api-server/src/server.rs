@@ -49,7 +49,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before startup retries a store that did not respond.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The remedy that is reported when a supervised task that should run forever has ended.
+/// The advice for the operator that is reported when a supervised background task has ended although it should run forever.
 pub const TASK_FIX: &str =
     "it restarts by itself; if it keeps failing, report a bug with the master's log";
 
@@ -231,7 +231,7 @@ impl ApiServer {
     }
 }
 
-/// Gives the loopback backend its reference to the server, and starts the extensions. The backend and the extensions were created before
+/// Gives the backend for in-process API calls its reference to the API server, and starts the server's extensions. Both were created before
 /// the server, so they could not get that reference earlier.
 fn connect(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>) {
     backend.fill(core.clone());

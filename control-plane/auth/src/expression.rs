@@ -12,7 +12,7 @@ pub(crate) enum Variable {
     Claims,
     /// The CEL variable for the user that a JWT's claims were mapped to.
     User,
-    /// The variable `request`, which holds the spec of a SubjectAccessReview.
+    /// The CEL variable `request`, which holds the spec of a SubjectAccessReview.
     Request,
 }
 

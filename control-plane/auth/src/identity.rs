@@ -61,7 +61,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
-    /// The reason, for the response's message and the audit log. May be empty.
+    /// The reason for the authorization decision, which appears in the response's message and the audit log. It may be empty.
     pub reason: String,
 }
 

@@ -184,7 +184,7 @@ fn selected_name(query: &str) -> Option<String> {
         .map(ToOwned::to_owned)
 }
 
-/// The decoded values of a parameter, in order.
+/// Returns the decoded values of the parameter `key` in a URL's query string, in order.
 pub(crate) fn query_values<'a>(query: &'a str, key: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
     query_pairs(query)
         .filter(move |(k, _)| k == key)

@@ -12,7 +12,8 @@ use crate::value::{Library, Value, from_json};
 
 /// The cost limit of one evaluation, which corresponds to about a tenth of a second.
 pub const LIMIT_PER_EVALUATION: u64 = 1_000_000;
-/// The total cost limit of all rules of an object, or of all expressions of a policy's binding.
+/// The limit on the total CEL cost of all validation rules that run on one object, or of all expressions that run for one binding of an
+/// admission policy.
 pub const LIMIT_PER_OBJECT: u64 = 10_000_000;
 /// The total cost limit of the match conditions of one webhook or policy.
 pub const LIMIT_OF_MATCH_CONDITIONS: u64 = 2_500_000;

@@ -1,4 +1,4 @@
-//! The variables that admission gives to expressions: those of policies, and the match conditions of webhooks.
+//! Declares the variables that CEL expressions can use in admission policies and in the match conditions of admission webhooks.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel/compile.go`.
 
@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::environment::Environment;
 use crate::types::{LibraryType, Type};
 
-/// The optional variables that are declared besides `object`, `oldObject`, `namespaceObject` and `request`.
+/// Says which optional CEL variables an admission expression may use, in addition to `object`, `oldObject`, `namespaceObject` and
+/// `request`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AdmissionVariables {
     /// Whether `params` is declared, because the policy has a `paramKind`.
@@ -127,7 +128,8 @@ impl Environment<'_> {
 }
 
 impl<'s> Environment<'s> {
-    /// Declares `variables` with the names and types of the variables that a policy has defined so far.
+    /// Declares the CEL variable `variables` of an admission policy. `fields` holds the names and types of the policy's variables that are
+    /// defined so far.
     #[must_use]
     pub fn composed(self, fields: &[(Arc<str>, Type<'static>)]) -> Environment<'s> {
         let kind = Type::object("kubernetes.variables", fields.iter().cloned());

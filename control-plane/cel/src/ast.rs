@@ -25,7 +25,7 @@ pub(crate) enum Kind {
         field: String,
         optional: bool,
     },
-    /// `has(operand.field)`.
+    /// The CEL macro `has(operand.field)`, which tests whether a field is present.
     Has {
         operand: Box<Expression>,
         field: String,
@@ -81,9 +81,9 @@ pub(crate) struct Fold {
     pub(crate) first: String,
     pub(crate) second: Option<String>,
     pub(crate) kind: FoldKind,
-    /// The condition that selects the elements to process.
+    /// The condition that selects which elements a CEL macro such as `map` or `filter` processes.
     pub(crate) filter: Option<Expression>,
-    /// The expression evaluated for each element: a predicate or a transformation.
+    /// The expression that a CEL comprehension macro evaluates for each element: a predicate or a transformation.
     pub(crate) step: Expression,
 }
 
@@ -94,9 +94,9 @@ pub(crate) enum FoldKind {
     ExistsOne,
     /// The macros `map` and `transformList`. They evaluate an expression for each element, and return the list of the results.
     List,
-    /// `filter`: the result holds the selected elements unchanged.
+    /// The CEL macro `filter`. It returns the elements that satisfy a condition, unchanged.
     Filter,
-    /// `transformMap`: the result keeps the keys and has new values.
+    /// The CEL macro `transformMap`. It returns a map with the same keys and with new values that an expression computes.
     Map,
     /// The CEL macro `transformMapEntry`. Its expression returns a map for each element, and the result holds the entries of all these
     /// maps.
@@ -116,7 +116,8 @@ pub(crate) struct Bind {
 pub(crate) enum BindKind {
     /// The macro `optMap`, which evaluates an expression with the value of an optional and wraps the result in an optional.
     Map,
-    /// `optFlatMap`: the body's value is already an optional.
+    /// The CEL macro `optFlatMap`. It evaluates an expression with the value of an optional, and that expression must itself return an
+    /// optional.
     FlatMap,
     /// The CEL macro `sortBy`. Its expression is evaluated for each item of the list, and the list is sorted by the results.
     Sort,

@@ -21,7 +21,7 @@ pub struct AccessRequest<'q> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target<'q> {
-    /// A path outside the API's resources.
+    /// The authorization check is for a non-resource URL path, such as `/healthz`.
     Path(&'q str),
     Resource(&'q ResourceTarget),
 }
@@ -46,7 +46,8 @@ pub struct Decision {
     pub error: Option<String>,
 }
 
-/// An authorization check that an expression is still building.
+/// An authorization check that a CEL expression is building through a chain of calls, such as
+/// `authorizer.group('apps').resource('deployments')`.
 #[derive(Clone)]
 pub struct Authorization<'v> {
     pub(crate) authorizer: &'v dyn Authorizer,

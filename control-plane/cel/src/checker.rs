@@ -107,7 +107,8 @@ pub(crate) fn check<'s>(
     }
 }
 
-/// Returns `a.b.c` as one qualified name, for variables and functions whose names contain dots.
+/// Joins a chain of CEL field selections, such as `a.b.c`, into one qualified name, because the names of variables and functions may
+/// contain dots. Returns `None` for any other expression.
 fn dotted(expression: &Expression) -> Option<String> {
     match &expression.kind {
         Kind::Name(name) => Some(name.clone()),

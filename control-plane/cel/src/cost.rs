@@ -10,7 +10,7 @@ use crate::value::{Library, Value};
 
 /// The cost of reading or writing one character: ten characters cost one unit.
 pub(crate) const READ: f64 = 0.1;
-/// The cost factor for one character of a regular expression: four characters count as one step of matching.
+/// The CEL cost factor for the length of a regular expression: every four characters of the pattern count as one unit.
 pub(crate) const PATTERN: f64 = 0.25;
 pub(crate) const NEW_LIST: u64 = 10;
 pub(crate) const NEW_MAP: u64 = 30;
@@ -26,7 +26,7 @@ pub(crate) enum CostRule {
     In,
     ToBytes,
     ToString,
-    /// The cost of reading the argument, as in `startsWith` and `endsWith`.
+    /// The cost of a CEL string function that reads only as much text as its argument holds, such as `startsWith` and `endsWith`.
     ReadArgument,
     Contains,
     Match,

@@ -21,8 +21,8 @@ const VALUE_BYTES: i64 = 64;
 const ENTRIES: i64 = 32;
 
 impl Environment<'_> {
-    /// Returns the environment of device selectors. It declares `device` with its driver, and its attributes and capacities by domain and
-    /// name. Expressions may use `cel.bind()`.
+    /// Returns the CEL environment for DRA device selectors. It declares the variable `device`, which has a driver, attributes and
+    /// capacities. Attributes and capacities are looked up by domain and then by name. Expressions may use `cel.bind()`.
     pub fn device() -> Environment<'static> {
         let by_name = |value| Type::map(Type::String, Type::map(Type::String, value));
         let fields = [
@@ -73,7 +73,8 @@ pub fn device_value<'v>(
     Ok(Value::Map(OwnedMap::from(fields).into()))
 }
 
-/// Groups attributes or capacities by domain. Looking up a domain in which the device has nothing yields an empty map.
+/// Groups a DRA device's attributes or capacities into a CEL map, keyed by the domain prefix of their names. Looking up a domain that the
+/// device does not use yields an empty map.
 fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Value<'v>, Error> {
     let mut domains = BTreeMap::<&str, OwnedMap<'v>>::new();
     for (name, value) in values {

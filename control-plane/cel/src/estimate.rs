@@ -25,7 +25,7 @@ use sizes::{Path, Step, largest};
 #[derive(Clone, Debug, Default)]
 struct NodeEstimate {
     cost: Range,
-    /// The size range, if the value is a string, a list or a map.
+    /// The estimated minimum and maximum size of the CEL expression's value, if that is a string, a list or a map.
     size: Option<Range>,
     elements: Option<Elements>,
     path: Path,
@@ -401,7 +401,7 @@ impl<'c, 's> Estimator<'c, 's> {
         }
     }
 
-    /// Estimates a call. Its cost range spans those of all matching overloads.
+    /// Estimates the cost of a CEL function call. The resulting range covers the costs of all overloads that match the argument types.
     fn call(
         &mut self,
         expression: &Expression,
@@ -452,7 +452,7 @@ impl<'c, 's> Estimator<'c, 's> {
     }
 }
 
-/// Lowers a cost's minimum to zero, for an operand that may be short-circuited.
+/// Lowers the minimum of an estimated CEL cost to zero. This is used for an operand that short-circuit evaluation may skip.
 fn up_to(cost: Range) -> Range {
     Range {
         min: 0,

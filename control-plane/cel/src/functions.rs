@@ -46,7 +46,7 @@ pub use versions::Semver;
 /// The implementation of a function. It receives one value per argument, with the receiver first.
 pub(crate) type Call = for<'v> fn(&mut CostTracker, &[Value<'v>]) -> Result<Value<'v>, Error>;
 
-/// One function of the table: its name, cost rule, implementation and signatures.
+/// The definition of one CEL function: its name, cost rule, implementation and signatures.
 type Row = (&'static str, CostRule, Call, &'static [&'static str]);
 
 pub(crate) struct Function {

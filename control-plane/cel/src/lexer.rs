@@ -9,7 +9,7 @@ use crate::source::Source;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenKind {
     Name,
-    /// A name in backquotes.
+    /// A CEL field name that is written in backquotes.
     QuotedName,
     Int,
     Uint,
@@ -55,7 +55,7 @@ const PUNCTUATION: [&str; 26] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
     "?", ":", "+", "*", "/", "%", "=", "&",
 ];
-/// The characters that are not a token alone, but only half of one (`==`, `&&`).
+/// The characters that are not CEL tokens by themselves, but only when they are doubled (`==`, `&&`).
 const HALVES: [&str; 2] = ["=", "&"];
 
 /// Returns all tokens of the source, followed by an end token.

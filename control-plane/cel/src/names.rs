@@ -57,7 +57,8 @@ pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     Some(spelled.into())
 }
 
-/// Returns the field name that an identifier stands for, or `None` if no name escapes to that identifier.
+/// Reverses Kubernetes' escaping of field names in CEL, such as `a__dash__b` for `a-b`. Returns `None` if `name` is not a valid escaped
+/// name.
 pub fn unescape(name: &str) -> Option<Cow<'_, str>> {
     if !name.contains("__") {
         return Some(name.into());

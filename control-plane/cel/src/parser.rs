@@ -463,7 +463,8 @@ impl<'t> Parser<'_, 't> {
         self.node(open.position, below, Kind::Map(entries))
     }
 
-    /// Returns the dotted name between the token `start` and the current token, if nothing else is between them.
+    /// Returns the type name of a CEL message literal, such as `a.b.C`, from the tokens between `start` and the current token. Returns
+    /// `None` if those tokens are not a dotted name.
     fn message_name(&self, start: usize) -> Option<String> {
         let tokens = &self.tokens[start..self.at];
         let is_name = |(index, token): (usize, &Token<'_>)| match index % 2 {

@@ -41,7 +41,7 @@ enum Node {
     OptionalSelect(Box<Node>, Box<str>),
     Has(Box<Node>, Box<str>),
     Call(Box<CallNode>),
-    /// A match against a constant pattern, which was compiled in advance.
+    /// A call that matches a string against a constant regular expression, which was compiled in advance.
     Match(Box<MatchNode>),
     /// A call of `or` or `orValue` on a CEL optional. The second operand is evaluated only if the first has no value.
     Otherwise {
@@ -54,7 +54,8 @@ enum Node {
         terms: Box<[Node]>,
     },
     List(Box<[(Node, bool)]>),
-    /// A map literal: each entry's key and value, and whether it is omitted if its optional value is empty.
+    /// A CEL map literal. Each entry has a key, a value, and a flag that marks an optional entry (`?key: value`), which is left out if it
+    /// has no value.
     Map(Box<[(Node, Node, bool)]>),
     Message(Box<MessageNode>),
     Fold(Box<FoldNode>),
@@ -70,8 +71,7 @@ struct CallNode {
 struct MatchNode {
     pattern: Pattern,
     compiled: crate::regexp::Regexp,
-    /// The number of additional evaluation steps that are charged against the step limit for each byte of the text that the regular
-    /// expression searches.
+    /// The extra evaluation steps that this regular expression match is charged for each byte of the text that it searches.
     steps_per_byte: usize,
     arguments: Box<[Node]>,
 }
@@ -84,7 +84,7 @@ struct MessageNode {
 struct FoldNode {
     kind: FoldKind,
     range: Node,
-    /// Whether the macro binds two variables, for the index or key and for the value.
+    /// Whether the CEL comprehension macro has two iteration variables: one for the index or key, and one for the value.
     two: bool,
     filter: Option<Node>,
     step: Node,

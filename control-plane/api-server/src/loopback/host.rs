@@ -36,7 +36,8 @@ fn authenticated(caller: &ExtensionRequest<'_>) -> Arc<UserInfo> {
     impersonator.unwrap_or_else(|| Arc::new(caller.user.clone()))
 }
 
-/// Returns a kind's sort key. Of two kinds with the same name, the one with the lower key takes precedence.
+/// Returns the sort key that decides between kinds with the same name. The lower key wins: built-in kinds come before custom ones, and the
+/// core API group before other groups.
 fn priority(kind: &Kind) -> (bool, bool) {
     (kind.is_custom(), !kind.group.is_empty())
 }

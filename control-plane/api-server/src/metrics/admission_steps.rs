@@ -31,7 +31,7 @@ pub(crate) struct StepTimer {
     operation: &'static str,
     rejected: &'static str,
     started: Instant,
-    /// When the last plugin ended.
+    /// The time at which the previous admission plugin finished, from which the next plugin's duration is measured.
     last: Instant,
 }
 
@@ -47,7 +47,7 @@ impl StepTimer {
         }
     }
 
-    /// Records a plugin's outcome, and returns it.
+    /// Records the duration and outcome of the admission plugin `name` in the metrics, and returns `outcome` unchanged.
     pub fn plugin(
         &mut self,
         name: &str,

@@ -88,8 +88,8 @@ static DEPRECATED: Removable<Gauge, 5> = Removable::new(
     &[],
 );
 
-/// The number of metric series with the status code 403 after which new such series no longer name the resource. Any user can cause such
-/// series, and must not be able to exhaust the metric's limit on series.
+/// The maximum number of request metric series with the status code 403 that name a resource. Further 403 responses are counted with empty
+/// resource labels. Any user can cause a 403, and must not be able to exhaust the metric's limit on series that way.
 const MAX_FORBIDDEN_SERIES: usize = 2000;
 static FORBIDDEN_SERIES: AtomicUsize = AtomicUsize::new(0);
 
@@ -121,7 +121,7 @@ pub(crate) fn remove_resources(is_gone: impl Fn(&str, &str) -> bool) {
     DEPRECATED.retain(|[group, _, plural, ..]| !is_gone(group, plural));
 }
 
-/// Concatenates the labels that all request metrics share with further labels.
+/// Appends the labels in `more` to the seven labels that all request metrics share.
 const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a str; N] {
     let mut all = [""; N];
     let (first, rest) = all.split_at_mut(shared.len());
@@ -132,12 +132,12 @@ const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a
 
 /// The resource or path that a request is counted under.
 enum Target {
-    /// A served resource, with the index of the requested subresource, if any.
+    /// The request is for a resource that this server serves. The number is the index of the requested subresource, if there is one.
     Served(Arc<Resource>, Option<usize>),
     /// A resource that is not in this server's registry: an aggregated server serves it, its CRD is very new, or it does not exist. The
     /// array holds the request's group, version, resource and subresource.
     Unknown(Box<[String; 4]>),
-    /// A non-resource path: one of [`PATHS`], or empty for any other.
+    /// The request is for a non-resource path. The value is the path if it is one of [`PATHS`], and empty otherwise.
     Path(&'static str),
 }
 

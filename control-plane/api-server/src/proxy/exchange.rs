@@ -20,7 +20,7 @@ pub(crate) type Outgoing = BoxBody<Bytes, hyper::Error>;
 
 /// Another server's response.
 pub(crate) enum Reply {
-    /// The server accepted the upgrade, and the client's connection is joined with the server's.
+    /// The proxied server accepted the protocol upgrade, and the client's connection is now joined to the server's.
     Switched(Response),
     Received(http::Response<Incoming>),
 }
@@ -66,7 +66,7 @@ where
     Ok(Reply::Received(response))
 }
 
-/// Converts the other server's response to a response for the client, with a streamed body.
+/// Converts the response of a proxied server to a response for the API server's client, with a streamed body.
 pub(crate) fn passed_on(response: http::Response<Incoming>) -> Response {
     let (mut parts, body) = response.into_parts();
     for name in [CONNECTION, TRANSFER_ENCODING] {

@@ -78,7 +78,7 @@ pub(crate) fn outgoing(client: &HeaderMap, upgrades: bool) -> HeaderMap {
 /// The API path below which a proxied server's own paths appear.
 #[derive(Clone, Debug)]
 pub(crate) struct ProxyPrefix {
-    /// The path prefix, such as `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
+    /// The API path under which the proxied server appears, such as `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
     pub prefix: String,
     /// The request path exactly as the client sent it.
     pub path: String,

@@ -48,7 +48,7 @@ const TEXT_ONLY: [&str; 8] = [
     "iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp",
 ];
 
-/// Rewrites the links in a response, if it is a readable HTML page. `lead` returns the replacement for a link.
+/// Rewrites the links in a proxied response, if it is a complete, uncompressed HTML page. `lead` returns the replacement for a link.
 pub(super) fn adapt<F>(response: &mut Response, lead: F)
 where
     F: Fn(&str) -> Option<String> + Send + 'static,
@@ -80,7 +80,7 @@ enum State {
     Markup,
     /// The HTML parser is inside a comment or a raw text element such as `<script>`, which ends at this string.
     Until(String),
-    /// Rewriting was abandoned, and the rest of the page passes unchanged.
+    /// Link rewriting has stopped, and the rest of the HTML page passes through unchanged.
     GivenUp,
 }
 

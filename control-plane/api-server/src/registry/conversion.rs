@@ -87,7 +87,8 @@ pub(crate) fn convert_to(version: &Version, object: &mut Value) {
     version.schema.restore(object);
 }
 
-/// The served group, version and kind, with their conversion functions.
+/// The API group, version and kind of a built-in resource that is served in a version other than its storage version, and the functions
+/// that convert between the two versions.
 type Row = (&'static str, &'static str, &'static str, ConversionFuncs);
 
 static TABLE: &[Row] = &[

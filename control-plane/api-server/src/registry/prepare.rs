@@ -188,7 +188,8 @@ pub(crate) fn update_part(
     invalid(resource, object, errors)
 }
 
-/// Increments `metadata.generation` if the desired state has changed, or anything else that the kind's generation policy counts.
+/// Increments `metadata.generation` if an update changes the object's desired state. Some kinds also count other changes, such as those to
+/// labels.
 fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
     use validation::GenerationPolicy;
 

@@ -19,7 +19,7 @@ use crate::storage::errors::{from_feed, from_store};
 use crate::storage::scope::ReadRevision;
 use crate::storage::store::Revision;
 
-/// One kind in one served version.
+/// An API resource that the server serves: one kind in one API version, with its schema and its watch cache.
 pub(crate) struct Resource {
     pub kind: Arc<Kind>,
     pub version: String,
@@ -33,9 +33,10 @@ pub(crate) struct Resource {
     /// The [`View`] that fills this resource's cache with converted objects, if a webhook converts the stored objects to this version.
     pub view: Option<Arc<View>>,
     pub strategy_options: &'static StrategyOptions,
-    /// The type of the resource's objects in this version.
+    /// The schema of the resource's objects in this API version: a built-in type, or a version of a CRD.
     pub types: Types,
-    /// The type in the storage version, on which the kind's strategy works. `None` for custom resources.
+    /// The schema type of a built-in kind in its storage version, which is the version that validation works on. It is `None` for custom
+    /// resources.
     pub stored_type: Option<TypeId>,
     /// The fields of the stored type whose feature gates are disabled.
     pub disabled_fields: DisabledFields,
@@ -95,8 +96,8 @@ impl Resource {
         }
     }
 
-    /// Returns the conversion to apply before the kind's strategy runs. Strategies of built-in kinds work on the storage version, and those
-    /// of custom resources on the served version.
+    /// Returns the version conversion to apply to a client's object before it is validated. Built-in kinds are validated in their storage
+    /// version. Custom resources are validated in the served version, so they need no conversion here.
     pub fn before_rules(&self) -> Option<&Conversion> {
         let conversion = self.conversion.as_ref();
         conversion.filter(|_| self.crd_state.is_none())
@@ -213,11 +214,11 @@ impl Resource {
         }
     }
 
-    /// Waits like `wait_until_fresh`, but tolerates a conversion webhook that fails on some object. It is for callers that read only some
-    /// objects, which should stay readable then.
+    /// Waits until the cache is as recent as `read_revision` requires, like `wait_until_fresh`, but does not fail if the conversion webhook
+    /// cannot convert some object. This keeps the other objects readable.
     ///
-    /// Returns `None` normally. If conversion has failed, it returns the cache of the objects in their storage version, so that `present`
-    /// can convert only the requested ones.
+    /// Normally returns `None`. If a conversion has failed, returns the cache of unconverted objects, so that the caller can convert only
+    /// the objects that it needs with `present`.
     ///
     /// # Errors
     ///
@@ -284,7 +285,7 @@ impl Resource {
         }
     }
 
-    /// Returns the cache, for verbs that only stored kinds support.
+    /// Returns this resource's watch cache, for an `action` that is supported only by kinds whose objects are stored.
     ///
     /// # Errors
     ///

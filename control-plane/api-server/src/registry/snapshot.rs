@@ -68,7 +68,7 @@ impl RegistrySnapshot {
         self.get(group, version, plural)
     }
 
-    /// Returns the named document about the served resources, building it with `make` on first use.
+    /// Returns the cached document `name`, such as a discovery or OpenAPI document, building it with `make` on first use.
     ///
     /// # Errors
     ///
@@ -81,7 +81,8 @@ impl RegistrySnapshot {
         self.document_at(0, name, make)
     }
 
-    /// Returns a named document that also depends on data outside the snapshot. It is rebuilt with `make` whenever `state` changes.
+    /// Returns the cached document `name`, for a document that depends on more than this snapshot of the served resources. `state`
+    /// identifies the other inputs, and the document is rebuilt with `make` whenever `state` changes.
     ///
     /// # Errors
     ///
@@ -119,7 +120,7 @@ impl Registry {
         self.snapshot.load_full()
     }
 
-    /// One resource of the current snapshot.
+    /// Looks up a served API resource by group, version and plural name in the registry's current snapshot.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Resource>> {
         self.snapshot.load().get(group, version, plural).cloned()
     }

@@ -37,7 +37,7 @@ pub(crate) struct ManagerOptions<'a> {
     pub subresource: &'a str,
     pub reset: &'a FieldSet,
     pub now: &'a str,
-    /// The converter of the object to the API versions in which its field managers wrote it. It is `None` for a new object.
+    /// Converts the object to the API versions in which its field managers wrote it. It is `None` for a new object.
     pub versions: Option<ManagerVersions<'a>>,
 }
 

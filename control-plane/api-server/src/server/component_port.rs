@@ -33,7 +33,8 @@ impl ComponentPort {
         }
     }
 
-    /// Maps a request URI on this port to the equivalent URI on the API port. Returns `None` for paths that this port does not serve.
+    /// Maps the URI of a request to the scheduler's or controller manager's port to the equivalent URI on the API server's port. Returns
+    /// `None` for a path that the component's port does not serve.
     pub(super) fn route(self, uri: &Uri) -> Option<Uri> {
         let name = match self {
             Self::Scheduler => "kube-scheduler",

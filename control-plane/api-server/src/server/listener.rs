@@ -159,7 +159,7 @@ struct Caller {
     peer: Option<PeerCertificates>,
     remote: IpAddr,
     lasting: ConnectionGuard,
-    /// The component port on which the connection arrived, or `None` for the API port.
+    /// The scheduler's or controller manager's port if the connection arrived on one of them, or `None` for the API server's port.
     component: Option<ComponentPort>,
 }
 

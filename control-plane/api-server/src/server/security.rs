@@ -1,5 +1,5 @@
-//! Builds authentication, authorization, admission and the review kinds from the cluster's certificates and the caches, and maintains the
-//! security objects that the cluster stores.
+//! Builds authentication, authorization, admission and the handlers for kinds such as TokenReview, from the cluster's certificates and the
+//! watch caches. Also maintains the default RBAC objects and the ConfigMaps that publish the cluster's CAs.
 //!
 //! Upstream: `pkg/kubeapiserver`.
 

@@ -15,8 +15,8 @@ use crate::storage::cache::Caches;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// How many times per compaction interval the parsed copies of cached objects are dropped, to free memory.
 const CLEARINGS: u32 = 10;
-/// How long the watch caches keep a change in their history, in units of `INTERVAL / CLEARINGS` (30 s). The resulting 90 s are longer than
-/// the interval between bookmarks, and longer than upstream's 75 s.
+/// How long the watch caches keep a change in their history, as a number of 30-second periods (`INTERVAL / CLEARINGS`). This gives 90 s,
+/// which is longer than the interval between watch bookmarks, and longer than upstream's 75 s.
 const HISTORY_CLEARINGS: usize = 3;
 
 /// Compacts the history periodically until `stop` is cancelled. Several API servers may do so at once, because compacting twice is

@@ -69,8 +69,8 @@ fn is_encrypted(key: &[u8]) -> bool {
         .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
-/// Returns whether the key holds an earlier state of a Secret in the change journal. If the cluster is rolled back to Xebec 0.3 and the
-/// encryption key is rotated there, such values become unreadable. That must not block anything else.
+/// Returns whether the store key holds an earlier state of a Secret in the change journal. Such a value may be impossible to decrypt, if
+/// the encryption key was rotated while the cluster was rolled back to Xebec 0.3. That must not block other operations.
 fn is_history(key: &[u8]) -> bool {
     key.starts_with(HISTORY_SECRETS_PREFIX.as_bytes())
 }

@@ -29,7 +29,7 @@ struct Inner {
     revision: Revision,
     compacted: Revision,
     keys: BTreeMap<Bytes, Vec<Version>>,
-    /// All changes after `compacted`, in order.
+    /// All changes to the store since its last compaction, in order.
     log: VecDeque<StoreEvent>,
     leases: HashMap<i64, Vec<Bytes>>,
     next_lease: i64,

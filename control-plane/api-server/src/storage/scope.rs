@@ -13,8 +13,8 @@ use crate::storage::store::Revision;
 
 pub(crate) use keys::Keys;
 
-/// The size in bytes up to which a changed object is matched against the watchers' selectors by the feed, the one task that distributes
-/// store changes to all watchers. The feed serves all kinds, so it must not scan a large object once for each of thousands of watchers.
+/// The size in bytes up to which the task that distributes store changes matches a changed object against the watchers' selectors. Each
+/// watcher matches a larger object itself, because that one task serves all kinds and must not scan a large object thousands of times.
 const FEED_SELECTS_BYTES: usize = 64 << 10;
 
 /// The subset of a kind's objects that a request covers, and the revision at which it reads them.
@@ -32,17 +32,17 @@ pub(crate) struct Scope {
 /// The revision at which a request reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadRevision {
-    /// Any revision that is available.
+    /// The request accepts any revision that is available, even a stale one.
     Any,
     /// A revision that includes every write acknowledged before the request.
     Newest,
     NotOlderThan(Revision),
-    /// Exactly this revision: a list returns its state, and a watch sends the changes after it.
+    /// The request reads at exactly this revision: a list returns the objects as they were then, and a watch sends the changes after it.
     At(Revision),
 }
 
 impl Scope {
-    /// All objects of a kind.
+    /// Returns the scope that covers all objects of a kind, in all namespaces.
     pub fn everything() -> Self {
         Self::in_namespace("")
     }

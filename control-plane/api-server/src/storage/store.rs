@@ -16,7 +16,7 @@ pub type Revision = u64;
 /// The largest request that the API server accepts, in bytes.
 pub(crate) const REQUEST_BYTES_LIMIT: usize = 3 << 20;
 
-/// One key at one revision.
+/// A key in the store, with its value, revisions and lease as they were at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub key: Bytes,
@@ -106,7 +106,7 @@ pub struct TxnResult {
     pub succeeded: bool,
     /// The store's revision after the transaction, which is the resourceVersion of the objects that it wrote.
     pub revision: Revision,
-    /// The result of each `Get` in the branch taken, in order.
+    /// The results of the `Get` operations in the branch of the transaction that ran, in order.
     pub gets: Vec<Option<Entry>>,
 }
 
@@ -118,7 +118,7 @@ pub struct StoreEvent {
     pub revision: Revision,
     /// The key's entry after the event, or `None` if the event deleted the key.
     pub current: Option<Entry>,
-    /// The previous state. `None` for a create, or if compaction has removed it.
+    /// The key's entry before the event. It is `None` if the event created the key, or if compaction has removed the entry.
     pub previous: Option<Entry>,
 }
 

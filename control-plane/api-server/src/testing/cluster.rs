@@ -32,7 +32,7 @@ pub(crate) struct Cluster {
     directory: tempfile::TempDir,
 }
 
-/// Fresh certificates in `directory`.
+/// Creates the certificates and keys of a test cluster in `directory`.
 pub(crate) fn pki(directory: &Path) -> Pki {
     let config = PkiConfig {
         node_name: "n".into(),

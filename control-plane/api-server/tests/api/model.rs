@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// Namespace names that are prefixes of each other, and that sort on either side of the slash in key order.
 const NAMESPACES: [&str; 6] = ["a", "a-b", "a0", "aa", "ab", "b"];
 const NAMES: [&str; 5] = ["a", "a-b", "a.b", "a0", "b"];
-/// Values of the label `x`; the empty one stands for none.
+/// The values that test objects have for the label `x`. The empty string means that the object lacks the label.
 const LABELS: [&str; 4] = ["", "1", "2", "30"];
 /// The maximum number of watches that the test keeps open at the same time.
 const WATCHES_LIMIT: usize = 8;
@@ -31,7 +31,7 @@ pub struct Subject {
     /// The path of a field of this kind that is immutable and can be used in field selectors.
     pub field: &'static str,
     pub values: [&'static str; 2],
-    /// Builds an object without metadata in which `field` has the given value.
+    /// Builds a test object without metadata. The argument becomes the value of the field that the test's field selectors use.
     pub object: fn(&str) -> Value,
 }
 
@@ -64,12 +64,12 @@ const LABEL_SELECTORS: [(&str, Test); 8] = [
 /// The objects that a list or watch asks for, selected by namespace, labels, fields or name.
 #[derive(Clone, Debug)]
 struct Part {
-    /// The namespace, or empty for all namespaces.
+    /// The namespace to list or watch, or empty for all namespaces.
     namespace: &'static str,
     labels: usize,
     fields: usize,
     value: &'static str,
-    /// An object name in the path, which only the deprecated `/watch/` paths support.
+    /// The name of the single object to watch, if the URL path names one. Only the deprecated `/watch/` paths support that.
     name: Option<&'static str>,
 }
 
@@ -125,8 +125,8 @@ impl Part {
         self.labels == 0 && self.fields == 0
     }
 
-    /// Returns the namespace, name and write number of each object in `state` that belongs to this subset of the test's objects, in key
-    /// order. The write number identifies the write that produced the object's current state.
+    /// Returns the objects in the model's `state` that this list or watch filter selects, in key order. Each is given as its namespace, its
+    /// name, and the unique number of the write that last changed it.
     fn shown(&self, state: &State) -> Vec<(String, String, u64)> {
         let of_part = state.iter().filter(|((namespace, name), object)| {
             self.contains((namespace.as_str(), name.as_str()), object)
@@ -216,7 +216,8 @@ impl Model {
         model
     }
 
-    /// Runs the steps, and then verifies the events of every open watch.
+    /// Runs the random writes, lists and watches that `steps` describe, and then verifies the events of every open watch against the
+    /// reference model.
     pub async fn run(&mut self, steps: &[Step]) {
         for step in steps {
             match step[0] % 8 {
@@ -271,7 +272,7 @@ impl Model {
         &self.states.last().expect("the first state").1
     }
 
-    /// Records a new state of the model, and the events that each watch must send for it.
+    /// Records a new state in the test's reference model, and adds the resulting events to those that each open watch is expected to send.
     async fn enter(&mut self, state: State) {
         let (_, before) = self.states.last().expect("the first state");
         for watch in &mut self.watches {
@@ -385,7 +386,8 @@ impl Model {
         assert_eq!(shown, part.shown(state), "{part:?} {query}");
     }
 
-    /// Opens a watch in one of the supported ways, chosen by `step`.
+    /// Opens a watch for the model test. The random bytes in `step` choose its filter, its response format and the revision at which it
+    /// starts.
     async fn watch(&mut self, step: Step) {
         if self.watches.len() >= WATCHES_LIMIT {
             return;
@@ -462,8 +464,8 @@ impl Model {
         assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
 
-    /// Returns the namespace and name, the label value and the field value of an example object that the list or watch filter `part` would
-    /// select. Returns `None` if there is no such object.
+    /// Finds an example of an object that the list or watch filter `part` would select. Returns its namespace and name, its label value and
+    /// its field value, or `None` if the filter can select nothing.
     fn any_of(&self, part: &Part) -> Option<((String, String), &'static str, &'static str)> {
         let all = NAMESPACES.iter().flat_map(|namespace| {
             NAMES.iter().flat_map(move |name| {

@@ -39,7 +39,7 @@ fn pod(name: &str) -> Value {
         "spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "100m"}}}]}})
 }
 
-/// Counts the successful responses, and asserts that the quota rejected all others.
+/// Returns the number of successful responses, and asserts that all others failed because a ResourceQuota was exceeded.
 fn made(responses: Vec<Result<Value, Status>>) -> usize {
     let refused = responses
         .iter()

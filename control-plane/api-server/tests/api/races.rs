@@ -48,7 +48,7 @@ async fn concurrent_updates_that_create_the_same_object_all_succeed() {
     }
 }
 
-/// Writes the Endpoints object numbered `index` and returns its UID.
+/// Writes the Endpoints object whose name is `e` followed by `index`, and returns its UID.
 async fn write(server: &Server, verb: Verb, media_type: &'static str, index: usize) -> String {
     let name = format!("e{index}");
     let path = format!("{NAMESPACE}/endpoints/{name}?fieldManager=test");

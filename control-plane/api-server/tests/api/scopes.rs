@@ -41,7 +41,7 @@ proptest! {
         check(subject, &steps);
     }
 
-    /// Pods are tested separately, because their watches are indexed by node.
+    /// Runs the model test of lists and watches on pods. They need a test of their own, because their watches are indexed by node.
     #[test]
     fn lists_and_watches_of_pods_agree_with_a_reference_model_after_random_steps(steps in prop::collection::vec(any::<Step>(), 1..60)) {
         let subject = Subject {

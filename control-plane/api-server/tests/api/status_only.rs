@@ -114,7 +114,8 @@ async fn status_update_without_spec_is_stored_and_admitted_like_one_with_the_who
     compare::<PersistentVolumeClaim>(&cluster, spec, "phase", "Lost").await;
 }
 
-/// Creates an object, updates its status with nothing but its name in the metadata, and asserts that the metadata's `field` has stayed.
+/// Creates an object and updates its status in a request whose metadata holds only the name and namespace. Asserts that the metadata field
+/// `field` keeps its value.
 async fn keeps<K: Kind>(cluster: &Cluster, spec: &Value, field: &str) {
     let client = Client::new(cluster.server.backend(), User::api_server());
     let object = |spec: &Value| {

@@ -15,7 +15,8 @@ use super::custom::{CRDS, GADGETS, gadget, gadgets};
 use super::policies::{constraints, enforce};
 use crate::cluster::{APPLY, Cluster, JSON, MERGE};
 
-/// A write for the test to send: its field manager, a tuple of its verb, media type and subresource, and its change as a merge patch.
+/// A write request that the test sends. It consists of the field manager, the kind of request (verb, media type and subresource), and the
+/// change, written as a merge patch.
 type Write = (&'static str, (Verb, &'static str, &'static str), Value);
 
 fn writes() -> impl Strategy<Value = Vec<Write>> {

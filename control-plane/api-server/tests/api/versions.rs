@@ -26,7 +26,7 @@ const ANCHOR: usize = 3;
 const SEEDS: u64 = 6;
 const STEPS: usize = 30;
 
-/// The values of the fields, by field index.
+/// The values of the test resource's fields, keyed by the index of the field.
 type Fields = BTreeMap<usize, u8>;
 
 fn api_version(version: usize) -> String {
@@ -134,7 +134,8 @@ struct Model {
 }
 
 impl Model {
-    /// Applies `config` to the model, and returns whether the apply is accepted.
+    /// Performs a server-side apply of `config` on the test's reference model of field ownership. Returns `false` if the apply conflicts
+    /// with another field manager.
     fn apply(&mut self, manager: &'static str, config: &Fields, force: bool) -> bool {
         let changes = |field: &&usize| self.values.get(field) != config.get(field);
         let changed: BTreeSet<usize> = config.keys().filter(changes).copied().collect();
@@ -170,7 +171,8 @@ impl Model {
     }
 }
 
-/// Performs one random write in a random version, and returns whether it was accepted.
+/// Performs one random write to the object `name` in a random API version, on both the server and the reference model. Returns whether the
+/// write was accepted.
 async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng) -> bool {
     let version = rng.random_range(0..3);
     let path = format!("{}/{name}", collection(version));

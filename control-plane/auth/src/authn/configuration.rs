@@ -1,4 +1,4 @@
-//! AuthenticationConfiguration: the issuers of JWTs, and where anonymous requests are allowed.
+//! Parses and validates an AuthenticationConfiguration file, which names the issuers of JWTs and the paths that allow anonymous requests.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/apis/apiserver/validation`.
 

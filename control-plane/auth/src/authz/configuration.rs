@@ -98,7 +98,8 @@ impl AuthorizationConfiguration {
         Self::new(MODE_FLAG, Self::modes(names, webhook, Mode::new)?)
     }
 
-    /// Like `of_flags`, for a standalone API server in a test, which needs neither Node nor RBAC and may allow everything.
+    /// Builds the authorization configuration from `--authorization-mode`, like `of_flags`, but for a standalone API server in a test. It
+    /// does not require the modes Node and RBAC, and accepts `AlwaysAllow`.
     pub fn of_test_flags(
         names: &[String],
         webhook: Option<WebhookAuthorizer>,

@@ -21,12 +21,12 @@ const USER_PREFIX: &str = "system:node:";
 const GROUP: &str = "system:nodes";
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The relation that lets a node read an object: the node itself or one of its pods needs it.
+/// The relation between a node and an object that allows the node to read that object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
     /// A pod on the node refers to the object.
     Named(Referent),
-    /// The object is the volume of a claim that a pod on the node refers to.
+    /// The node may access a PersistentVolume because it is bound to a claim that a pod on the node uses.
     Volume,
     /// The node may access the object because the object's spec names that node. The fields are the API group and the plural of the
     /// object's resource.
@@ -261,7 +261,7 @@ impl NodeAuthorizer {
         self.reader.any_pod_on(node, namespace, name, &names)
     }
 
-    /// Whether a pod of the node uses the claim that the volume is bound to.
+    /// Returns whether a pod on `node` uses the PersistentVolumeClaim to which `volume` is bound.
     fn mounts(&self, node: &str, volume: &Value) -> bool {
         let claim = &volume["spec"]["claimRef"];
         let (namespace, name) = (claim["namespace"].as_str(), claim["name"].as_str());

@@ -28,7 +28,7 @@ pub(super) fn spec(user: &UserInfo, query: &AccessQuery<'_>) -> Value {
     spec
 }
 
-/// Builds the SubjectAccessReview that is sent to a webhook from its spec.
+/// Wraps `spec` in a SubjectAccessReview of the API version `version`, to be sent to an authorization webhook.
 pub(super) fn request(mut spec: Value, version: &str) -> Value {
     if version == "v1beta1" {
         spec["group"] = spec["groups"].take();

@@ -1,5 +1,5 @@
-//! Reconciles an object of the bootstrap policy, as Kubernetes does at every start. Missing parts are added, additions by others are kept,
-//! and nothing is changed if the autoupdate annotation is `false`.
+//! Reconciles a stored RBAC role or binding with its default definition, as Kubernetes does at every start. Missing parts are added,
+//! additions by others are kept, and nothing is changed if the autoupdate annotation is `false`.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/auth/rbac/reconciliation`.
 
@@ -9,7 +9,8 @@ use super::bootstrap::AUTOUPDATE_ANNOTATION;
 use super::rule::missing_permissions;
 use super::{PolicyRule, policy};
 
-/// Returns the object to write, or `None` if the stored object, `held`, needs no change.
+/// Reconciles the stored RBAC object `held` with its default definition `wanted`. Returns the object to write, or `None` if `held` needs no
+/// change.
 pub fn reconciled(wanted: &Value, held: &Value) -> Option<Value> {
     let annotation = held["metadata"]["annotations"]
         .get(AUTOUPDATE_ANNOTATION)

@@ -15,8 +15,8 @@ const ATOM_BYTES_LIMIT: usize = 24 << 20;
 /// The memory overhead in bytes of one atomic permission (a single combination of verb, group, resource and name), in addition to its
 /// strings.
 const BYTES_PER_ATOM: usize = 200;
-/// The maximum work for checking that one set of rules covers another. The work is the number of combinations of verb, group, resource and
-/// name that are checked, multiplied by the number of strings in the rules that they are compared with.
+/// The maximum number of comparisons for checking that one set of RBAC rules grants everything that another does. It is computed as the
+/// requested combinations of verb, group, resource and name, multiplied by the number of strings in the granting rules.
 const COMPARISONS_LIMIT: usize = 500_000_000;
 const TOO_MANY: &str = "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
 
@@ -216,8 +216,9 @@ pub fn quoted_list(values: &[String]) -> String {
     )
 }
 
-/// Returns whether the rules are small enough that checking whether `held` covers `wanted` is affordable. The work of that check grows with
-/// the product of the lengths of a rule's lists. It must be limited, because the admin of a namespace can write both `held` and `wanted`.
+/// Returns whether the RBAC rules are small enough for the server to check that `held` grants everything in `wanted`. The work of that
+/// check grows with the product of the lengths of a rule's lists. It must be limited, because the admin of a namespace can write both sets
+/// of rules.
 fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
     let (counts, bytes): (Vec<_>, Vec<_>) = wanted.iter().map(PolicyRule::atoms_size).unzip();
     let [count, bytes] = [counts, bytes].map(|all| all.into_iter().fold(0, usize::saturating_add));

@@ -21,14 +21,14 @@ pub struct ServiceAccountOptions {
     pub signing_key: Option<TokenKeys>,
     pub verifying_keys: Option<TokenKeys>,
     pub max_expiration: Option<Duration>,
-    /// Whether pods' tokens expire at the requested time, rather than being extended to a year.
+    /// Whether pods' service account tokens expire at the requested time, rather than being extended to a year.
     pub strict_expiration: bool,
 }
 
 /// How tokens are issued and which are accepted.
 #[derive(Clone, Debug)]
 pub struct TokenConfig {
-    /// The accepted issuers, never empty. The first is used for new tokens.
+    /// The accepted issuers of service account tokens. The list is never empty, and the first issuer is used for new tokens.
     pub(super) issuers: Vec<String>,
     /// The default audiences of a TokenRequest.
     pub(super) audiences: Vec<String>,
@@ -38,8 +38,8 @@ pub struct TokenConfig {
 }
 
 impl TokenConfig {
-    /// Builds the configuration. `own_issuer` is `https://kubernetes.default.svc.DOMAIN`, and `server_url` is where clients reach this
-    /// server.
+    /// Builds the configuration for service account tokens. `own_issuer` is `https://kubernetes.default.svc.DOMAIN`, and `server_url` is
+    /// the URL at which clients reach this server.
     pub fn new(own_issuer: &str, server_url: &str, options: ServiceAccountOptions) -> Self {
         let with_own = |list: &[String]| {
             let own = Some(own_issuer.to_owned()).filter(|own| !list.contains(own));
@@ -61,7 +61,8 @@ impl TokenConfig {
         }
     }
 
-    /// Returns all keys that verify tokens. `own` are the keys from the data directory.
+    /// Returns all keys that can verify service account tokens. These are the keys that flags name, and `own`, the keys from the server's
+    /// data directory.
     pub(super) fn keys<'a>(&'a self, own: &'a TokenKeys) -> impl Iterator<Item = &'a TokenKeys> {
         self.options
             .signing_key

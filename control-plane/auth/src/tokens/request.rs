@@ -16,7 +16,8 @@ const GROUP: &str = "authentication.k8s.io";
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
-/// The token lifetime that kubelets request for pods. Such tokens are extended, so that pods that never reload them keep working.
+/// The lifetime that kubelets request for pods' service account tokens. A token with this lifetime is extended to a year, so that a pod
+/// that never reloads its token keeps working.
 const EXTENDED_FROM_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 

@@ -27,7 +27,8 @@ impl<'s> Unifier<'s> {
         self.steps >= MAX_STEPS
     }
 
-    /// Counts one step and one level of nesting, which the caller undoes by decrementing `nested`. Returns `false` if a limit is exceeded.
+    /// Counts one step of type unification and increments the nesting depth `nested`, which the caller must decrement afterwards. Returns
+    /// `false` if the limit on steps or on depth is exceeded.
     fn enter(&mut self) -> bool {
         self.steps += 1;
         self.nested += 1;
@@ -101,7 +102,8 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// Binds a type parameter to the type `to`. Returns whether that is possible, and whether the parameter was already bound.
+    /// Binds a type parameter to the type `to` during CEL type checking. Returns two flags: whether the binding is possible, and whether
+    /// the parameter was already bound.
     fn settle(&mut self, to: &Type<'s>, parameter: u32) -> (bool, bool) {
         if matches!(to, Type::Parameter(other) if *other == parameter) {
             return (true, true);

@@ -11,8 +11,8 @@ pub(super) struct Call<'a, 'c, 's> {
     pub(super) overload: &'static Overload,
     pub(super) target: Option<&'a NodeEstimate>,
     pub(super) arguments: &'a [NodeEstimate],
-    /// The types that the type checker inferred for the call's target and arguments. Where one of them is `dyn`, the overload's declared
-    /// type is more specific.
+    /// The types that the CEL type checker inferred for the call's receiver and arguments. A type may be `dyn` here even though the chosen
+    /// overload declares a more specific one.
     pub(super) types: &'a [&'c Type<'s>],
     pub(super) estimator: &'a Estimator<'c, 's>,
 }
@@ -35,7 +35,7 @@ impl Call<'_, '_, '_> {
         self.overload.arguments.first().unwrap_or(&Type::Dyn)
     }
 
-    /// The cost of the call itself, without its arguments.
+    /// Estimates the cost of a CEL call, excluding the cost of evaluating its arguments, and the size of its result.
     pub(super) fn estimate(&self) -> Estimate {
         let read = |index: usize| self.size(index).scaled(READ);
         match self.function.cost_rule {
@@ -200,7 +200,7 @@ impl Call<'_, '_, '_> {
             + kept
     }
 
-    /// The size of an element of the list that the function is called on.
+    /// Returns the estimated size of one element of the list on which the CEL function is called.
     fn element_size(&self) -> Range {
         let Some(target) = self.target.filter(|target| !target.path.is_empty()) else {
             return UNKNOWN;
@@ -298,8 +298,8 @@ pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
     }
 }
 
-/// Adds to `known`, the cost estimator's information about the result of the call `name`. For an index operation (`list[0]`, `map['a']`),
-/// it records the result's path in the schema. For a concatenation of lists, it records the sizes of the result's elements.
+/// Adds details about the result of the CEL call `name` to its cost estimate, `known`. For an index operation (`list[0]`, `map['a']`), it
+/// records the result's path in the schema. For a concatenation of lists, it records the sizes of the result's elements.
 pub(super) fn locate_result(
     name: &str,
     arguments: &[NodeEstimate],

@@ -29,7 +29,7 @@ impl Range {
         }
     }
 
-    /// Returns the union of all ranges, or the zero range if there are none.
+    /// Returns the smallest range that contains all of `ranges`, or the range from 0 to 0 if there are none.
     pub(super) fn around(ranges: impl Iterator<Item = Range>) -> Range {
         ranges.reduce(Range::union).unwrap_or_default()
     }

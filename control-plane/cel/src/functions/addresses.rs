@@ -127,7 +127,7 @@ impl Cidr {
     }
 }
 
-/// The reason why a string is not an address, and the rest of the string at which parsing failed.
+/// The reason why a string is not an IP address, and the rest of the string from the point at which parsing failed.
 type ParseError<'t> = (&'static str, &'t str);
 
 fn parse_v4(text: &str) -> Result<Ipv4Addr, ParseError<'_>> {

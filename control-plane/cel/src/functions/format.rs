@@ -224,7 +224,7 @@ fn number_in_english(
     Ok(())
 }
 
-/// Formats a value for the `%s` clause.
+/// Formats a value for `%s` in the CEL function `format`.
 fn plain(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     match value {
         Value::List(list) => listed(out, list, tracker),

@@ -36,7 +36,7 @@ const SMALL_SIZE: usize = 1_000;
 /// The number of evaluation steps that are charged for compiling a regular expression, per unit of its compiled size.
 pub(crate) const STEPS_PER_SIZE: usize = 16;
 
-/// The regular expression function for which a compiled pattern is used.
+/// The CEL function in which a compiled regular expression is used: `matches`, `find` or `findAll`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pattern {
     Matches,
@@ -67,7 +67,8 @@ fn rejected(error: RegexpError) -> Error {
     error.to_string().into()
 }
 
-/// Applies a compiled pattern. The pattern's source text is also among the arguments, and is ignored.
+/// Runs the CEL function `matches`, `find` or `findAll` with the regular expression `compiled`. The expression's source text is also among
+/// `arguments`, and is ignored.
 pub(crate) fn match_pattern<'v>(
     pattern: Pattern,
     compiled: &Regexp,

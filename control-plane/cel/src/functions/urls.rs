@@ -62,7 +62,7 @@ pub struct Url {
     /// The host, including the port.
     host: String,
     path: String,
-    /// The path as it was written.
+    /// The URL's path as it was written, before percent-decoding.
     written_path: String,
     query: Option<String>,
 }

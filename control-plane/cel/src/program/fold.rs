@@ -12,7 +12,8 @@ type EvalResult<'v> = Result<Value<'v>, Error>;
 
 /// The result that a comprehension has accumulated so far.
 enum Accumulator<'v> {
-    /// For `all` and `exists`: a pending error, which is discarded if a later element decides the result.
+    /// The state of the CEL macros `all` and `exists`. It holds an error from an earlier element, which is discarded if a later element
+    /// decides the result.
     Quantifier(Option<Error>),
     Count(u64),
     List(Vec<Value<'v>>),

@@ -11,11 +11,11 @@ use crate::functions::{
 use crate::regexp::Regexp;
 use crate::value::{Key, OwnedMap, Value};
 
-/// The maximum cost, in evaluation steps, of compiling all constant regular expressions of one CEL expression. It applies only to
-/// expressions whose regular expressions are limited, and corresponds to about 60,000 automaton states.
+/// The maximum cost, in evaluation steps, of compiling all constant regular expressions in one DRA device selector. It corresponds to about
+/// 60,000 automaton states. Other CEL expressions do not have this limit.
 const PATTERN_STEPS_LIMIT: usize = 1_000_000;
-/// The number of automaton states of a regular expression that are charged as one evaluation step per byte of input. The cost grows with
-/// the number of states, because matching may keep many of them active for each byte.
+/// Matching a regular expression costs one evaluation step per byte of input for every this many states in its automaton. The cost grows
+/// with the number of states, because many of them may be active for each byte.
 const STATES_PER_STEP: usize = 16;
 
 /// Whether cost limits apply to the constant regular expressions in a CEL expression. If they do, one limit covers the cost of compiling

@@ -22,7 +22,7 @@ const MAX_DEPTH: u32 = 300;
 pub(super) struct Interpreter<'a, 'v> {
     pub(super) activation: &'a Activation<'v>,
     pub(super) locals: Vec<Value<'v>>,
-    /// The stack address at which the evaluation began.
+    /// The stack address at which the CEL evaluation began. The distance from it is checked to prevent a stack overflow.
     pub(super) base: usize,
     pub(super) tracker: CostTracker,
     pub(super) budget: &'a mut Budget,

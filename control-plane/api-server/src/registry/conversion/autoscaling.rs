@@ -20,7 +20,8 @@ pub(super) const V1: ConversionFuncs = ConversionFuncs {
     from_stored,
 };
 
-/// The path of the target CPU percentage of `v1`, which `v2` expresses as a metric.
+/// The path of the target CPU percentage in an `autoscaling/v1` HorizontalPodAutoscaler. In `v2`, that target is an entry in the list of
+/// metrics.
 const PERCENTAGE: [&str; 2] = ["spec", "targetCPUUtilizationPercentage"];
 const CURRENT_PERCENTAGE: [&str; 2] = ["status", "currentCPUUtilizationPercentage"];
 const UTILIZATION: [&str; 3] = ["resource", "target", "averageUtilization"];
@@ -52,8 +53,8 @@ fn unpack_metrics(object: &Value, annotation: &str, of: Section) -> Option<Vec<V
     Some(metrics.collect())
 }
 
-/// Decodes a value from a client's annotation into the stored form of the field at `path`. Returns `None` if it does not fit the field's
-/// type.
+/// Decodes a value that a client wrote in an annotation of a `v1` HorizontalPodAutoscaler, as the `v2` field at `path`. Returns `None` if
+/// the value does not fit that field's type.
 fn fitting(path: &[&str], value: impl Into<Value>) -> Option<Value> {
     let schema = Schema::global();
     let mut object = json!({});
@@ -94,7 +95,8 @@ fn to_stored(object: &mut Value) {
     object.set(&["apiVersion"], "autoscaling/v2");
 }
 
-/// Lowercases the first letter of every field name. The behavior annotation uses upstream's internal type, whose names begin with capitals.
+/// Lowercases the first letter of every field name in `value`. A `v1` HorizontalPodAutoscaler keeps its `behavior` in an annotation, in
+/// which upstream writes the field names with capitals.
 fn begin_small(value: Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -10,7 +10,7 @@ use api_machinery::{ObjectExt, Reason, Status, parse_json};
 use serde_json::Value;
 use structural::{ConversionReview, Version};
 
-/// How long one call may take, as in Kubernetes.
+/// The timeout for one call to a conversion webhook, which is the same as in Kubernetes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client of one conversion webhook.

@@ -13,8 +13,8 @@ use super::CrdInfo;
 use crate::registry::conversion::convert_to;
 use crate::storage::cache::CachedObject;
 
-/// The maximum number of bytes that new defaults may add to all objects of one resource together. Further objects are served without the
-/// defaults.
+/// The maximum total number of bytes that the defaults of a changed CRD may add to its cached custom resources. Once the limit is reached,
+/// the remaining objects are served without those defaults.
 const ADDED_BYTES_LIMIT: usize = 256 << 20;
 
 /// Applies the defaults of the CRD's schema to the cached custom resources that were written before the CRD's latest change. Does nothing

@@ -27,7 +27,7 @@ pub(crate) struct CrdInfo {
     pub is_reserved: bool,
     /// The resource of each served version of the CRD, with the preferred version first. It is empty until the CRD's names are accepted.
     pub served: Vec<Arc<Resource>>,
-    /// The resource in its storage version, which is not necessarily served.
+    /// The CRD's API resource in the storage version. That version is not necessarily served.
     pub stored: Option<Arc<Resource>>,
 }
 
@@ -106,8 +106,8 @@ impl CrdInfo {
         crd
     }
 
-    /// Returns whether all objects are stored in the version `stored`. Checks the objects too, because `status.storedVersions` may have
-    /// been trimmed too early.
+    /// Returns whether all objects of this CRD are stored in the API version `stored`. It checks the cached objects as well as the CRD's
+    /// `status.storedVersions`, because an old version may have been removed from that list too early.
     fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
         let is_in_version = |object: &Arc<CachedObject>| {
             object.field("apiVersion").as_deref() == Some(&stored.api_version)
@@ -164,8 +164,8 @@ impl CrdInfo {
         same(&["spec"]) && same(&["status", "acceptedNames"]) && same(&["status", "storedVersions"])
     }
 
-    /// Returns whether open watches of the CRD's objects stay open when the CRD changes to the state `next`. They do only if `next` is the
-    /// same CRD with the same definition and is being deleted, so that the watches see its objects being deleted.
+    /// Returns whether watches of this CRD's objects stay open when the CRD is updated to `next`. They do only if the CRD is being deleted
+    /// and its UID and definition are unchanged, so that the watches can report the deletion of its objects.
     fn hands_watches_to(&self, next: &Self) -> bool {
         next.spec.terminating
             && next.spec.uid == self.spec.uid
@@ -176,9 +176,9 @@ impl CrdInfo {
         self.served.iter().filter_map(|r| r.view.as_ref())
     }
 
-    /// Reuses the views, which are caches of converted objects, from the `previous` revision of the CRD. It does nothing unless open
-    /// watches stay open across this change, which is the case if the CRD is being deleted and its definition is unchanged. It must be
-    /// called before `self` is shared with other tasks.
+    /// Takes over the caches of webhook-converted objects from the `previous` definition of the CRD, so that their watches stay open. It
+    /// does so only if the CRD is being deleted and its definition is unchanged. It must be called before `self` is shared with other
+    /// tasks.
     pub fn inherit_views(&mut self, previous: &Self) {
         if !previous.hands_watches_to(self) {
             return;
@@ -193,7 +193,7 @@ impl CrdInfo {
         }
     }
 
-    /// Marks this state of the CRD as outdated, because `next` replaces it or the CRD was deleted.
+    /// Marks this definition of the CRD as outdated, because the definition `next` replaces it or the CRD was deleted.
     pub fn end(&self, next: Option<&Self>) {
         self.crd_state.end();
         if !next.is_some_and(|next| self.hands_watches_to(next)) {

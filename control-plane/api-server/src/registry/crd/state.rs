@@ -17,10 +17,9 @@ use crate::storage::store::{Compare, Revision};
 pub(crate) struct CrdState {
     /// The CRD's key in the store.
     key: Bytes,
-    /// The latest store revision of the CRD at which it still defines the same API resources as when this state was created.
+    /// The latest store revision at which the CRD was written without a change to the API resources that it defines.
     revision: AtomicU64,
-    /// Whether the CRD has changed, and the API resources that were built from this state have been replaced by ones built from the newer
-    /// state.
+    /// Whether the CRD has changed since this state was created, so that the server has replaced the API resources that it built from it.
     is_outdated: AtomicBool,
     /// The CRD is being deleted.
     is_terminating: bool,
@@ -83,7 +82,7 @@ impl CrdState {
     ///
     /// # Errors
     ///
-    /// Returns a server timeout if the CRD's change has replaced `resource`, the API resource for which the request was prepared.
+    /// Returns a server timeout if the request was prepared for a definition of `resource` that is now outdated.
     pub async fn refresh(
         &self,
         registry: &Registry,

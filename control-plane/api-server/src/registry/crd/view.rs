@@ -37,14 +37,14 @@ const LAST_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A cache of a custom resource's objects in a version other than the stored one. A conversion webhook converts the stored objects to that
 /// version.
 pub(crate) struct View {
-    /// The cache of the custom resource's objects, converted to the API version that this view serves.
+    /// The watch cache that holds the custom resources after the conversion webhook has converted them to the served API version.
     pub cache: Arc<KindCache>,
     /// The watch cache of the custom resources as they are stored, before this view converts them to its API version.
     pub source: Arc<KindCache>,
     version: Arc<Version>,
     stored: Arc<Version>,
     converter: Arc<Converter>,
-    /// The revision up to which the view's cache is known to be current.
+    /// The store revision up to which the cache of webhook-converted objects is known to be current.
     revision: Arc<AtomicU64>,
     progress: watch::Sender<Progress>,
     is_started: AtomicBool,
@@ -56,7 +56,7 @@ pub(crate) struct View {
 /// How far the cache of a custom resource's webhook-converted objects has caught up with the stored objects.
 #[derive(Default)]
 struct Progress {
-    /// The revision of the latest change that the view's cache contains, or `None` before the cache is filled.
+    /// The revision of the latest change in the cache of webhook-converted objects, or `None` before that cache is filled.
     changed: Option<Revision>,
     failures: u64,
 }
@@ -90,8 +90,8 @@ impl View {
         self.cache.end_watches();
     }
 
-    /// Stops the view of a deleted CRD once its watches have received the deletions of all objects. A conversion webhook that fails or
-    /// hangs delays the stop by at most [`LAST_CHANGE_TIMEOUT`].
+    /// Stops this cache of webhook-converted objects after its CRD was deleted, but only once its watches have received the deletions of
+    /// all objects. A conversion webhook that fails or hangs delays the stop by at most [`LAST_CHANGE_TIMEOUT`].
     pub fn end_after_last_change(self: &Arc<Self>) {
         if !self.is_started.load(Ordering::Acquire) {
             return self.end();
@@ -142,7 +142,7 @@ impl View {
         Status::new(500, Reason::Unknown, message)
     }
 
-    /// Returns the revision up to which the view's cache is current.
+    /// Returns the store revision up to which this cache of webhook-converted objects is current.
     pub fn revision(&self, caches: &Caches) -> Revision {
         let revision = caches.revision();
         let wanted = self.source.changed();
@@ -234,8 +234,8 @@ impl View {
         }
     }
 
-    /// Converts changes to the view's version and applies them to its cache. Returns `false` if the changes became stale while a failing
-    /// conversion was being retried.
+    /// Converts changed custom resources with the conversion webhook, and applies them to this cache of converted objects. Returns `false`
+    /// if one of the objects changed again while a failing conversion was being retried.
     async fn take(&self, changes: Vec<Change>) -> bool {
         let (mut existing, mut events) = (Vec::new(), Vec::new());
         for change in changes {

@@ -14,12 +14,12 @@ const CACHED_BYTES: usize = 8 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     pub body: Bytes,
-    /// SHA-256 of the body.
+    /// The SHA-256 hash of the document's body.
     pub hash: [u8; 32],
 }
 
-/// The cached documents, keyed by name. Each is stored with the `state` value that the caller passed when it was built, so that it is
-/// rebuilt when that value changes.
+/// A cache of the documents that describe the served resources, keyed by name. Each is stored with a number that identifies the state from
+/// which it was built, and is rebuilt when a caller passes a different number.
 #[derive(Default)]
 pub(super) struct Documents(Mutex<HashMap<String, (u64, Document)>>);
 

@@ -8,9 +8,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The percentage of a certificate's lifetime after which its holder is assumed to have renewed it. Kubelets renew at 70 to 90 percent.
 const RENEWED_AFTER_PERCENT: u64 = 95;
-/// The cap, in seconds, on the certificate lifetime from which a client's reconnect time is computed. A client must reconnect once a fixed
-/// percentage of its certificate's lifetime has passed. The masters' own certificates are backdated by decades, so without the cap that
-/// time would come much too early.
+/// The longest certificate lifetime, in seconds, that is used to compute when a client must reconnect. A client reconnects when only a
+/// fixed percentage of that lifetime remains. The masters' own certificates are backdated by decades, so without this cap they would
+/// reconnect much too early.
 const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
 /// The interval at which the wall clock is read again while a connection waits for the time at which its client must reconnect. The clock
 /// is polled because it may jump. This is also how long a connection lasts if its client certificate has already expired.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::endpoints::connection::ConnectionGuard;
 
-/// How long a write may make no progress at all.
+/// How long a write to a client's connection may make no progress before the connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A stream that fails once a write has stalled for too long.

@@ -14,7 +14,7 @@ use jiff::tz::TimeZone;
 use pki::{Pki, cluster_info, with_ca};
 use serde_json::{Value, json};
 
-/// The number of objects that are written concurrently, so that the store can flush them together.
+/// The number of default RBAC objects that are written concurrently at startup, so that the store can flush them together.
 const CONCURRENT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
@@ -34,8 +34,8 @@ pub async fn ensure_security_objects(
     ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await
 }
 
-/// Creates or updates those of the objects of [`ensure_security_objects`] that upstream's kube-apiserver creates itself, such as the
-/// bootstrap RBAC policy.
+/// Creates or updates the security objects that upstream's kube-apiserver creates itself, such as the default RBAC roles and bindings. They
+/// are a subset of what [`ensure_security_objects`] maintains.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! Caches an object's protobuf encoding after its first use, if the budget allows. Otherwise only its length is cached, which a list must
-//! state before its items, and the object is encoded again for each reader.
+//! Caches an object's protobuf encoding after its first use, if the memory limit for encodings allows. Otherwise the object is encoded
+//! again for each reader, and only the length is cached, because a protobuf list states its length before its items.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -35,7 +35,7 @@ const RENDITIONS_LIMIT: usize = 4;
 #[derive(Debug)]
 pub(crate) struct CacheEvent {
     pub revision: Revision,
-    /// The new state; none for a delete.
+    /// The object after the change, or `None` if the change deleted it.
     pub current: Option<Arc<CachedObject>>,
     pub previous: Option<Arc<CachedObject>>,
     weight: usize,
@@ -109,8 +109,8 @@ impl CacheEvent {
         self.lines[event_type as usize].get_or_init(make).clone()
     }
 
-    /// Returns another encoding of the event, building it with `make` on first use. `form` is a cache key that identifies the format and
-    /// the event type.
+    /// Returns this watch event in a format other than the stored JSON, building it with `make` on first use. `form` is a cache key that
+    /// identifies the format and the event type.
     pub fn rendition(&self, form: u64, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut kept = self.renditions.lock();
         if let Some((_, bytes)) = kept.iter().find(|(f, _)| *f == form) {

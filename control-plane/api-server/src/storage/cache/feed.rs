@@ -30,7 +30,7 @@ const PREHISTORY_REVISIONS: Revision = 1000;
 /// The number of Secrets that are fetched in one range read. Secrets are often large, and the whole response stays in memory until it has
 /// been converted to the cache's compact form.
 const SECRETS_PER_RANGE: usize = 100;
-/// How long the feed waits before it retries an unavailable store.
+/// How long the task that fills the watch caches from the store waits before it retries, when the store is unavailable.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// All watch caches.
@@ -43,8 +43,8 @@ pub(crate) struct Caches {
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
     /// The store key prefixes of the built-in kinds.
     built_in: BTreeSet<String>,
-    /// The revision at which a watch cache that is created later, for a key prefix that has no cache yet, begins its history. This is safe
-    /// because no key under such a prefix has changed after this revision.
+    /// The revision at which the history of a watch cache begins if that cache is created after startup. This is safe because no key that
+    /// still lacks a cache has changed after this revision.
     loaded: AtomicU64,
     /// The store revision that the caches have reached. It is a copy of `applied`, for readers that do not need to wait for a revision.
     revision: Arc<AtomicU64>,

@@ -58,8 +58,8 @@ impl History {
         self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
-    /// Drops the changes up to `revision`, but retains a few of the newest. `objects` is the kind's current number of objects. If it is 0,
-    /// no changes are retained, because the kind's CRD may have been deleted.
+    /// Drops the changes up to `revision` from a kind's watch history, but retains a few of the newest. `objects` is the kind's current
+    /// number of objects. If it is 0, those few are dropped too, because the kind's CRD may have been deleted.
     pub fn compact(&mut self, revision: Revision, objects: usize) {
         let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
         let is_old = |history: &Self| history.events[0].revision <= revision;
@@ -89,7 +89,8 @@ impl History {
         self.events.range(first..)
     }
 
-    /// Returns the state at `revision` of each of the `keys` that has changed since, with `None` for objects that did not exist then.
+    /// Returns the objects in the range `keys` that have changed since `revision`, each as it was at `revision`. An object that did not
+    /// exist then is `None`.
     pub fn undo(
         &self,
         revision: Revision,

@@ -35,7 +35,7 @@ impl InUse {
         })
     }
 
-    /// Frees the entries of objects that nobody holds any more.
+    /// Removes the weak references to objects that no reader holds any more, to free memory.
     pub fn shrink(&self) {
         let mut all = self.0.lock();
         all.retain(|_, held| held.strong_count() > 0);

@@ -21,7 +21,7 @@ use super::watcher::{Interest, Watchers};
 use crate::storage::scope::{Keys, Scope};
 use crate::storage::store::{Entry, Revision, StoreEvent};
 
-/// The objects of one kind.
+/// The watch cache of one kind: its current objects, their recent changes, and their watchers.
 #[derive(Debug)]
 pub(crate) struct KindCache {
     /// The key prefix of the kind, with its slash: `/registry/pods/`.
@@ -40,7 +40,7 @@ pub(crate) struct KindCache {
 struct State {
     objects: Objects,
     history: History,
-    /// Revision of the newest change.
+    /// The store revision of the newest change to any object in this cache.
     changed: Revision,
     /// The revision at which [`KindCache::renew`] last rewrote cached objects in memory, without a write to the store and without watch
     /// events. A client that listed before this revision must list again.
@@ -51,7 +51,7 @@ struct State {
 #[derive(Debug, Default)]
 pub(crate) struct Selected {
     pub objects: Vec<Arc<CachedObject>>,
-    /// The revision whose exact state the objects show.
+    /// The store revision at which the listed objects had exactly this state.
     pub revision: Revision,
     /// Whether more matching objects follow this page.
     pub more: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Page {
 }
 
 impl KindCache {
-    /// An empty cache. `since` is the revision after which every change will be applied to it.
+    /// Creates an empty watch cache for one kind. The cache must be given every change after the revision `since`.
     pub fn new(prefix: String, layout: Layout, revision: Arc<AtomicU64>, since: Revision) -> Self {
         let state = State {
             objects: Objects::new(layout),
@@ -112,8 +112,8 @@ impl KindCache {
         }))
     }
 
-    /// Finds where a page of the objects in `keys` ends. Returns the first key that has `count` objects before it, or whose preceding
-    /// objects total at least `bytes`. Returns `None` if there is no such key.
+    /// Returns the key at which the second page starts, if the range `keys` is split into pages. A page ends once it holds `count` objects
+    /// or at least `bytes` bytes. Returns `None` if one page holds the whole range.
     pub(super) fn key_after(&self, keys: &Keys, count: usize, bytes: usize) -> Option<String> {
         let mut before = 0;
         for (at, (key, size)) in self.state.read().objects.keys(keys).enumerate() {
@@ -201,7 +201,7 @@ impl KindCache {
         self.select(scope, &Page::default()).objects
     }
 
-    /// Returns a page of the scope's objects at the latest revision.
+    /// Returns one page of the cached objects that `scope` selects, at the latest revision.
     pub fn select(&self, scope: &Scope, page: &Page) -> Selected {
         let keys = scope.keys().starting_at(&page.from);
         let state = self.state.read();
@@ -396,7 +396,7 @@ impl KindCache {
         }
     }
 
-    /// Returns the revision up to which `state`, the locked content of this cache, includes all changes.
+    /// Returns the store revision up to which `state` includes all changes. `state` is this cache's content, which the caller has locked.
     fn exact(&self, state: &State) -> Revision {
         self.revision.load(Ordering::Acquire).max(state.changed)
     }

@@ -40,13 +40,14 @@ pub(crate) struct CachedObject {
     /// The object's JSON. For a Secret, the long values are left out and stored in `packed` without their base64 encoding.
     text: Bytes,
     packed: Option<Box<Packed>>,
-    /// The offset and the length of the resourceVersion's digits in the JSON.
+    /// The offset and the length of the resourceVersion's digits in the cached object's JSON.
     version_at: (u32, u8),
-    /// The offset in the JSON of the first member after `kind` and `apiVersion`.
+    /// The offset in the object's JSON at which the remaining fields start, after the leading fields `kind` and `apiVersion`.
     untyped_at: u32,
     pub revision: Revision,
     labels: OnceLock<Box<[Label]>>,
-    /// Where the raw value of [`NODE_FIELD`] is in `text`; empty if there is none.
+    /// The byte range in the object's JSON, `text`, that holds the raw value of `spec.nodeName` ([`NODE_FIELD`]). It is empty if the object
+    /// lacks that field.
     node_at: OnceLock<Range<u32>>,
     fields: OnceLock<Box<ExtractedField>>,
     /// The parsed object, while [`Parsed`](super::parsed::Parsed) keeps it cached.
@@ -107,7 +108,8 @@ impl CachedObject {
             .map_or(self.text.len(), |packed| packed.json_len)
     }
 
-    /// Returns the offset in the JSON of the first member after the opening brace, `kind` and `apiVersion`.
+    /// Returns the offset in the object's JSON at which the remaining fields start, after the opening brace and the fields `kind` and
+    /// `apiVersion`.
     pub fn untyped_at(&self) -> usize {
         self.untyped_at as usize
     }
@@ -145,7 +147,7 @@ impl CachedObject {
         })
     }
 
-    /// The label's value.
+    /// Returns the value of the object's label `key`.
     pub fn label(&self, key: &str) -> Option<&str> {
         let labels = self.labels();
         let at = labels.binary_search_by(|(k, _)| k.as_ref().cmp(key)).ok()?;
@@ -235,7 +237,7 @@ impl CachedObject {
         known.is_some_and(|encoded| encoded.kept.is_some())
     }
 
-    /// Builds the store entry for `value`, a rewritten form of this object, at the same revision.
+    /// Builds a store entry that holds `value`, a modified copy of this cached object, and that has this object's revision.
     pub fn rewritten(&self, mut value: Value) -> Entry {
         value.remove_field(&["metadata", "resourceVersion"]);
         Entry {

@@ -69,7 +69,8 @@ impl Objects {
         objects.map(|(_, object)| object)
     }
 
-    /// Like [`Objects::within`], but returns only the objects bound to `node` if there is a node index.
+    /// Returns the cached objects in the range `keys`, like [`Objects::within`]. If `node` is given and the cache has an index by node, it
+    /// returns only the objects that are bound to that node.
     pub fn candidates<'a>(
         &'a self,
         keys: &'a Keys,

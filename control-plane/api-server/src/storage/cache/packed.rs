@@ -16,20 +16,23 @@ pub(super) const SECRETS_PREFIX: &str = "/registry/secrets/";
 /// The minimum length of a value in a cached Secret that is stored in base64-decoded form to save memory. Shorter values stay base64 text.
 const SHORTEST_BYTES: usize = if cfg!(test) { 8 } else { 16 << 10 };
 
-/// The base64 codec. It decodes only the canonical form that it encodes, so a round trip changes nothing.
+/// The base64 codec for the long values of cached Secrets. It accepts only canonical base64, so decoding a value and encoding it again
+/// gives the same text.
 static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
-/// The long values that were cut out of an object's JSON. The remainder is valid JSON, with empty strings in their places.
+/// The long base64 values that were cut out of a cached Secret's JSON and decoded, to save memory. The remaining JSON is valid, with empty
+/// strings in their places.
 #[derive(Debug)]
 pub(super) struct Packed {
     values: Vec<Decoded>,
-    /// The length in bytes of the object's complete JSON, including the long values that were cut out of it.
+    /// The length in bytes of a cached Secret's complete JSON, including the long base64 values that are held separately to save memory.
     pub json_len: usize,
 }
 
 #[derive(Debug)]
 struct Decoded {
-    /// The offset at which this value was cut out, counted in the JSON that remains without the long values.
+    /// The offset at which this base64 value was cut out of a cached Secret's JSON. It refers to the JSON that remains after all long
+    /// values are cut out.
     at: usize,
     bytes: Box<[u8]>,
     twice: bool,

@@ -11,7 +11,8 @@ use api_machinery::ProtobufObject;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The number of recent protobuf encodings that are kept. It is enough for all writes that are committed together.
+/// The number of recently written objects whose protobuf encodings stay cached. It is enough for all the writes that the store commits in
+/// one batch.
 const ENCODINGS_LIMIT: usize = 64;
 /// The maximum size in bytes of an object's JSON for which the object's protobuf encoding is cached.
 const JSON_BYTES_LIMIT: usize = 16 << 10;

@@ -31,8 +31,9 @@ impl Caches {
         Ok(entry.and_then(|entry| cache.object(&entry)))
     }
 
-    /// Reads one page of the objects in `scope` at `revision` from the store instead of the cache. For the keys after the last range that
-    /// it read, the result's `remaining` counts the objects that exist now, and not those at `revision`.
+    /// Reads one page of the objects in `scope` at `revision` from the store instead of the cache. The result's count of `remaining`
+    /// objects is approximate, because the keys that were not read from the store are counted as they are now, and not as they were at
+    /// `revision`.
     pub async fn select_stored(
         &self,
         cache: &KindCache,

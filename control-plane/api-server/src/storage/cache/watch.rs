@@ -21,7 +21,7 @@ pub(crate) struct Watch {
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
-    /// The revision of the last change that was taken from `events`, or 0 before the first one.
+    /// The revision of the last change that this watch took from its queue `events`, or 0 before the first one.
     last_change: Revision,
     /// The older changes that are replayed from the store when the watch resumes from a revision that the cache no longer has. They are
     /// sent before the live changes from `watcher`.
@@ -75,14 +75,14 @@ impl Watch {
         (self.events, self.replay) = (first, Some(rest));
     }
 
-    /// Returns whether a bookmark at the caches' `revision` may be sent while no change is queued. A client resumes from a bookmark, so the
-    /// bookmark must not skip the changes that are still to be replayed from the store, nor be older than a revision that the client has seen,
-    /// possibly on a master that is ahead of this one.
+    /// Returns whether this watch may send a bookmark at `revision` while no change is queued. A client resumes from a bookmark, so it must
+    /// not skip changes that are still to be replayed from the store. It also must not be older than a revision that the client has already
+    /// seen, possibly on another master.
     pub fn allows_bookmark(&self, revision: Revision) -> bool {
         self.replay.is_none() && revision >= self.start().max(self.last_change)
     }
 
-    /// Takes the reason why the watch was terminated, if the client cannot simply resume.
+    /// Removes and returns the error that terminated the watch. Returns `None` if the client can simply resume the watch.
     pub fn take_failure(&mut self) -> Option<ResumeError> {
         self.failure.take()
     }

@@ -34,7 +34,7 @@ pub(crate) enum Interest {
     Namespace(Box<str>),
     /// The watcher is interested only in changes to the object with this key.
     Object(Box<str>),
-    /// Pods bound to one node.
+    /// The watcher is interested only in changes to the pods that are bound to this node.
     Node(Box<str>),
 }
 
@@ -52,7 +52,7 @@ struct Shared {
     queue: Mutex<Queue>,
     waker: AtomicWaker,
     scope: Arc<Scope>,
-    /// The revision up to which changes are skipped for this watcher.
+    /// The revision after which this watcher starts. Changes up to and including it are skipped.
     start: Revision,
 }
 
@@ -106,8 +106,8 @@ impl Watcher {
 pub(super) struct Watchers {
     by_interest: HashMap<Interest, Vec<Weak<Shared>>>,
     len: usize,
-    /// The number of registered watchers (`len`) just after dropped watchers were last removed. They are removed again when that number has
-    /// doubled.
+    /// The number of watchers that remained after the last cleanup of dropped watchers. The next cleanup runs when the number of registered
+    /// watchers (`len`) has doubled.
     swept: usize,
 }
 

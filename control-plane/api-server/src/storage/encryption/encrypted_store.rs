@@ -90,7 +90,8 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Stores `ring` as the successor of the key ring at `ring.revision`. Returns `false` if the stored ring has changed since.
+    /// Writes `ring` to the store as the new encryption key ring. Returns `false`, and leaves the stored ring as it is, if that has changed
+    /// since `ring.revision`.
     pub(super) async fn replace_ring(&self, ring: KeyRing) -> Result<bool, EncryptionError> {
         let roots = roots(&self.0.root_path)?;
         self.inner().keep_root_keys().await?;

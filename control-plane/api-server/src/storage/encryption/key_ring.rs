@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::transformer::{AesGcmKey, DecryptError, parts};
 use crate::storage::store::Revision;
 
-/// One key of the ring.
+/// One data key in the key ring that encrypts values at rest.
 #[derive(Debug)]
 pub(super) struct RingKey {
     pub(super) key: AesGcmKey,
@@ -65,7 +65,7 @@ impl KeyRing {
         self.keys[1..].iter().any(|k| k.unused_since.is_none())
     }
 
-    /// Returns the ring with a new primary key in front.
+    /// Returns this key ring with a newly generated encryption key in first place, which makes it the primary key.
     pub(super) fn with_new_key(mut self) -> Self {
         let number = |k: &RingKey| k.key.name.strip_prefix("key")?.parse::<u64>().ok();
         let last = self.keys.iter().filter_map(number).max().unwrap_or(0);
@@ -82,7 +82,8 @@ impl KeyRing {
         self
     }
 
-    /// Removes the keys that only the history before `revision` needs. Returns `None` if there are no such keys.
+    /// Returns this key ring without the encryption keys that are needed only to decrypt the store's history before `revision`. Returns
+    /// `None` if there are no such keys.
     pub(super) fn without_history_before(mut self, revision: Revision) -> Option<Self> {
         let before = self.keys.len();
         self.keys

@@ -16,7 +16,7 @@ use crate::storage::store::{Compare, Entry, KeyRange, Op, Revision, Store, Txn};
 
 /// The number of entries that one range read fetches during a key rotation.
 const PAGE_ENTRIES: usize = 100;
-/// The number of values that are written concurrently, so that the store can flush them together.
+/// The number of re-encrypted values that a key rotation writes concurrently, so that the store can flush them together.
 const CONCURRENT: usize = 16;
 
 /// What `xebec secrets-encrypt status` shows.
@@ -94,8 +94,8 @@ impl EncryptedStore {
         self.status().await
     }
 
-    /// Re-encrypts all values that are not encrypted under the ring's primary key. Returns a store revision at which every value is
-    /// encrypted under that key.
+    /// Re-encrypts all stored values that are not encrypted with the key ring's primary key. Returns a store revision at which every value
+    /// is encrypted with that key.
     async fn rewrite(&self, ring: &KeyRing) -> Result<Revision, EncryptionError> {
         // Whatever is written after this revision is bound to this ring, or a newer one.
         let at = self.inner().read_index().await?;
@@ -164,7 +164,7 @@ impl EncryptedStore {
     }
 }
 
-/// A paginated reader of the encrypted entries in their stored form, all at one revision.
+/// Reads encrypted store entries page by page, without decrypting them. All pages are read at the same revision.
 struct Pages {
     range: Option<KeyRange>,
     at: Revision,

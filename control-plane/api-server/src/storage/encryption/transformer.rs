@@ -72,7 +72,8 @@ impl AesGcmKey {
         encrypted.into()
     }
 
-    /// Decrypts the part of a stored value that follows the key's name. `key` is the storage key.
+    /// Decrypts a stored value. `encrypted` is the nonce and ciphertext that follow the encryption key's name in the value, and `key` is
+    /// the store key under which the value is stored.
     pub(super) fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Bytes, DecryptError> {
         let (nonce, body) = encrypted
             .split_at_checked(NONCE_LEN)

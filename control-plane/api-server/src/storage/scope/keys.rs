@@ -12,7 +12,7 @@ pub(crate) struct Keys {
     /// The common prefix of all keys in the range: `NAMESPACE/`, or empty.
     prefix: String,
     start: String,
-    /// The exclusive upper bound, or empty if the range is unbounded.
+    /// The exclusive upper bound of the key range, or empty if the range has none.
     end: String,
     is_object: bool,
 }
@@ -44,7 +44,7 @@ impl Keys {
         }
     }
 
-    /// Narrows the range to the keys that do not sort before `from`, which is a key without the range's prefix.
+    /// Returns the part of this key range that starts at the key `from`. `from` is given without the range's namespace prefix.
     pub fn starting_at(&self, from: &str) -> Self {
         let mut start = format!("{}{from}", self.prefix).max(self.start.clone());
         if !self.end.is_empty() {
@@ -61,7 +61,7 @@ impl Keys {
         key.strip_prefix(&self.prefix).unwrap_or(key)
     }
 
-    /// Returns the only key, if the range can hold just one.
+    /// Returns the object's key if this key range covers a single named object, and `None` otherwise.
     pub fn object(&self) -> Option<&str> {
         self.is_object.then_some(self.start.as_str())
     }

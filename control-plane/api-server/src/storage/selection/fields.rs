@@ -14,10 +14,11 @@ pub(super) struct Fields(Vec<Rule>);
 #[derive(Clone, Debug)]
 struct Rule {
     selected: SelectedField,
-    /// The value that the field must equal. If the selector requires several, the first is kept and `contradicts` is set.
+    /// The value that a field selector requires the field to equal. If the selector requires several different values, this is the first of
+    /// them, and `contradicts` is set.
     equal: Option<String>,
     contradicts: bool,
-    /// The values that the field must not have.
+    /// The values that a field selector excludes for this field with `!=`.
     unequal: BTreeSet<String>,
 }
 

@@ -9,9 +9,9 @@ use crate::storage::cache::CachedObject;
 /// A label selector compiled to one rule per key. The default selects everything.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels {
-    /// The rule for each label key, sorted by key.
+    /// The label selector's requirements, combined into one rule for each label key and sorted by key.
     rules: Vec<(String, Rule)>,
-    /// The number of entries in `rules` that require their label to be present on the object.
+    /// The number of labels that an object must have to match this label selector.
     needed: usize,
 }
 
@@ -24,7 +24,8 @@ struct Rule {
     allowed: Option<BTreeSet<String>>,
     /// The values that the label must not have.
     denied: BTreeSet<String>,
-    /// The exclusive lower bound of the label's numeric value. `below` is the exclusive upper bound.
+    /// The exclusive lower bound that a label selector sets for the label's numeric value. The field `below` holds the exclusive upper
+    /// bound.
     above: Option<i64>,
     below: Option<i64>,
 }

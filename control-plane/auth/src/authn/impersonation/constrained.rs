@@ -17,7 +17,7 @@ const OWN_NODE: &str = "authentication.kubernetes.io/node-name";
 /// One mode of Kubernetes' constrained impersonation: its name, and the rule for which users a requester can impersonate in that mode.
 struct Mode {
     name: &'static str,
-    /// Whether `wanted` can be impersonated in this mode by `user`.
+    /// Returns whether this mode of constrained impersonation applies when `user` asks to impersonate `wanted`.
     fits: fn(wanted: &UserInfo, user: &UserInfo) -> bool,
 }
 

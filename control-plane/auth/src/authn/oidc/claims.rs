@@ -79,7 +79,8 @@ impl Mapping {
         }
     }
 
-    /// Returns the mapping's non-empty values, each with the prefix. Unless `is_list` is set, the claim must be a string.
+    /// Applies this OIDC claim mapping to a token's `claims`. Returns the non-empty values, each with the mapping's prefix. Unless
+    /// `is_list` is set, the mapped value must be a single string.
     fn values(&self, claims: &Value, is_list: bool) -> Result<Vec<String>, OidcError> {
         let (source, value, prefix) = match self {
             Self::Claim { name, prefix } => (name, claims[name].clone(), prefix.as_str()),

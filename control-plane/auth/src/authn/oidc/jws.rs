@@ -36,7 +36,8 @@ pub fn signing_algorithms() -> [&'static str; 9] {
 pub(super) struct Header {
     pub alg: String,
     kid: Option<String>,
-    /// The extensions that a verifier must understand. None is supported, so a token with this header is rejected.
+    /// The JWS header `crit`, which lists extensions that a verifier must understand. No extension is supported, so a token with this
+    /// header is rejected.
     crit: Option<IgnoredAny>,
 }
 

@@ -49,9 +49,9 @@ struct KeySet {
 
 #[derive(Default)]
 struct Fetches {
-    /// The start time of the last fetch, even if its caller was cancelled.
+    /// The time at which the last fetch of the OIDC issuer's keys started, even if that fetch was cancelled.
     started: Option<Instant>,
-    /// The start time and outcome of the last completed fetch.
+    /// The start time and outcome of the last completed fetch of the OIDC issuer's keys.
     ended: Option<(Instant, Result<(), FetchError>)>,
 }
 
@@ -112,7 +112,8 @@ impl IssuerKeys {
         }
     }
 
-    /// Fetches the keys if that is due. Returns the outcome of the last fetch.
+    /// Fetches the OIDC issuer's public keys again if the refresh interval, or after a failure the retry interval, has passed. Returns the
+    /// outcome of the last fetch.
     pub async fn keep_current(&self) -> Result<(), FetchError> {
         self.fetch_unless(|started, is_ok| {
             started.elapsed()

@@ -53,7 +53,7 @@ struct Binding {
 
 struct Subject {
     kind: SubjectKind,
-    /// The subject's name. For a service account, this is its user name.
+    /// The name of a role binding's subject. For a service account, this is its user name.
     name: Arc<str>,
 }
 
@@ -119,7 +119,7 @@ impl Index {
         }
     }
 
-    /// Returns a deletion for each indexed object of this kind that is missing from the full list `listed`.
+    /// Finds the RBAC objects of `kind` that are in the index but not in the complete list `listed`, and returns a deletion for each.
     fn missing_from(&self, kind: ObjectKind, listed: &[ChangedObject]) -> Vec<ChangedObject> {
         let listed: HashSet<(&str, &str)> = (listed.iter())
             .map(|object| (object.namespace.as_str(), object.name.as_str()))

@@ -5,8 +5,8 @@
 use api_machinery::{ObjectExt, ObjectMutExt, Quantity, as_internal};
 use serde_json::{Map, Value, json};
 
-/// One value of a metric source: its name in `v1`, its path in `v2`, and what `v1` writes if it is unset. Rows are in the field order of
-/// the `v1` type.
+/// Maps one field of a HorizontalPodAutoscaler's metric source between API versions. It holds the field's name in `v1`, its path in `v2`,
+/// and what `v1` writes if the field is unset. Rows are listed in the field order of the `v1` type.
 type Row = (&'static str, &'static [&'static str], Unset);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,8 +101,8 @@ const RESOURCE_NOW: &[Row] = &[
     ("container", &["container"], Left),
 ];
 
-/// Returns the name of the field that holds a metric's source, and the rows of the conversion table for that type of source. `of` says
-/// whether the metric is from the spec or the status.
+/// Returns the name of the field that holds the source of an autoscaler's metric, such as `resource`, and how that source's fields map
+/// between `v1` and `v2`. `of` says whether the metric is from the spec or the status.
 fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])> {
     let source = SOURCES
         .into_iter()
@@ -110,7 +110,7 @@ fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])>
     source.map(|(field, spec, status)| (field, if of == Section::Spec { spec } else { status }))
 }
 
-/// Converts a metric from `v2` to its `v1` annotation form.
+/// Converts an autoscaler's metric from `autoscaling/v2` to the form that it has in an `autoscaling/v1` annotation.
 pub(super) fn to_v1(metric: &Value, of: Section) -> Value {
     let mut written = json!({"type": metric.text(&["type"])});
     if let Some((field, rows)) = source(metric, of) {
@@ -129,7 +129,8 @@ pub(super) fn to_v1(metric: &Value, of: Section) -> Value {
     written
 }
 
-/// Returns the value with its fields in the order of upstream's types.
+/// Returns `value`, the part of an autoscaler's metric at `path`, with its JSON fields in the order in which upstream's Go types declare
+/// them.
 fn in_order(path: &[&str], value: &Value) -> Value {
     match path {
         ["describedObject"] => pick(value, &["kind", "name", "apiVersion"]),
@@ -165,7 +166,8 @@ pub(super) fn from_v1(written: &Value, of: Section) -> Value {
     metric
 }
 
-/// Infers the `v2` target type from the fields that are set, because `v1` does not state it.
+/// Infers the `autoscaling/v2` target type of an autoscaler's metric from which of its fields are set, because `v1` has no field for the
+/// type.
 fn target_type(field: &str, values: &mut Value) -> &'static str {
     let has = |values: &Value, name: &str| values.field(&["target", name]).is_some();
     let average = has(values, "averageValue");

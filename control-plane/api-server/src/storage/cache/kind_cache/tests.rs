@@ -15,7 +15,8 @@ use crate::storage::scope::ReadRevision;
 use crate::storage::selection::Selection;
 use crate::storage::store::Entry;
 
-/// Namespace names that are prefixes of each other, and whose next characters sort on either side of the slash.
+/// Namespace names that test the bounds of key ranges. Some are prefixes of others, and continue with a character that sorts before or
+/// after the `/` that follows a namespace in a key.
 const NAMESPACES: [&str; 8] = ["a", "a-b", "a.b", "a0", "aa", "ab", "b", "default"];
 
 fn put(cache: &KindCache, namespace: &str, name: &str, revision: Revision) {
@@ -159,8 +160,8 @@ fn watch_cache_returns_the_objects_changed_since_a_revision_or_falls_back_to_a_f
     assert_eq!(since(Some(3)), all);
 }
 
-/// Writes each state of one Secret in turn, with `null` for its deletion. Returns what a watcher gets for each: the event's type, `-` if
-/// the watcher is not woken, or `nothing` if it is woken but gets no event.
+/// Writes the `states` of one Secret in turn, where `null` deletes it. Returns what a watcher of `scope` observes after each write: the
+/// event's type, `-` if the watcher is not woken, or `nothing` if it is woken but gets no event.
 fn woken(scope: Scope, states: &[Value]) -> String {
     let cache = KindCache::new(SECRETS_PREFIX.into(), Layout::Whole, Arc::default(), 0);
     let mut watch = cache.watch_from_now(Arc::new(scope), false);
