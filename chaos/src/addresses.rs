@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::history::Holders;
 
-/// The Service of type LoadBalancer, and the label `app` of the pods that it selects.
+/// The name of the test's LoadBalancer Service. It is also the `app` label of the pods that the Service selects.
 pub const SERVICE: &str = "announced";
 const ROUND: Duration = Duration::from_millis(200);
 /// The time after the last fault within which the masters' virtual IP and the load balancer's address must each be held by some machine

@@ -36,10 +36,11 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for a member's first start, which allows for a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// The number of round trips that are added to a distant member's time limit, so that it can join, receive the log and start.
+/// A member's timeout for starting is extended by this many network round trips, so that a distant member has time to join, receive the
+/// Raft log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time that the fault `delay` adds to the round trip.
+/// The time that the fault `delay` adds to a network round trip between members.
 const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
 /// The delay before a member whose process has exited by itself is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -49,7 +50,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 pub enum Level {
     /// Only standalone store members, which serve etcd's API.
     Store,
-    /// Only masters, each with a store member, an API server, a scheduler and controllers.
+    /// The test cluster has only masters. Each runs a store member, an API server, a scheduler and controllers.
     Cluster,
     /// Masters, and separate nodes that run real containers. The containers are test databases with volumes.
     Nodes,
@@ -62,7 +63,7 @@ pub enum Level {
 pub struct Setting {
     pub level: Level,
     pub program: PathBuf,
-    /// The binary that members run from their first rolling restart on.
+    /// The binary that each member is upgraded to at its first rolling restart.
     pub upgrade_to: Option<PathBuf>,
     pub members: usize,
     /// Whether the last member is a witness.
@@ -85,7 +86,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// Returns the setting for members of the store on loopback, without any fault.
+    /// Returns the configuration of a test cluster that has only store members, runs on loopback and injects no faults.
     pub fn store_on_loopback(program: PathBuf, members: usize, folder: &Path) -> Result<Self> {
         Ok(Self {
             witness: false,
@@ -222,8 +223,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Returns its name. A member's data is
-    /// converted for the older program, as by a rollback.
+    /// Restarts the member or agent on `host` with the newer or the older Xebec binary, and returns its name. Before a rollback to the
+    /// older binary, it converts a member's data to the older format.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;

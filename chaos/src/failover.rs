@@ -21,7 +21,9 @@ use crate::run::in_one_thread;
 
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
-/// The timeout of one request during a failover. `RETRY` is the pause before the next request.
+/// The timeout of one request during a failover.
+///
+/// After a failed request, the client pauses for `RETRY` before it sends the next.
 const ATTEMPT: Duration = Duration::from_millis(400);
 const RETRY: Duration = Duration::from_millis(20);
 /// The time that a step of a failover may take before the measurement fails.
@@ -53,10 +55,10 @@ pub struct FailoverArgs {
     /// The delay in milliseconds that is added to every member's fsync once the cluster has started. Build the package `slow-fsync` first.
     #[arg(long, value_name = "MILLIS", default_value_t = 0)]
     fsync_delay: u64,
-    /// The longest time that any run may take until writes are accepted, in seconds; 0 for no limit.
+    /// Fail if, in any run, writes are not accepted within this many seconds of the leader's loss; 0 for no limit.
     #[arg(long, default_value_t = 2.0)]
     write_limit: f64,
-    /// The longest time that any run may take until a pod is bound, in seconds; 0 for no limit.
+    /// Fail if, in any run, no pod is bound to a node within this many seconds of the leader's loss; 0 for no limit.
     #[arg(long, default_value_t = 3.0)]
     bind_limit: f64,
 }

@@ -83,7 +83,7 @@ pub enum Kind {
     Flap,
     /// A part of the packets between members is lost.
     Loss,
-    /// Packets between members are late.
+    /// Packets between the cluster's members are delayed.
     Delay,
     /// Every fsync of a member is delayed.
     SlowFsync,
@@ -120,8 +120,8 @@ pub enum Kind {
     /// Two nodes have a second interface for pod traffic, joined by a direct cable. That interface goes down on the node that holds the
     /// load balancer's address.
     CableDown,
-    /// The node that holds the load balancer's address is switched off, so that the other end of its direct cable for pod traffic has no
-    /// carrier.
+    /// Two nodes exchange pod traffic over a direct cable. The one that holds the load balancer's address is switched off, so the other
+    /// loses the carrier on that cable.
     CablePeerOff,
     /// A node's main routing table is flushed. The test then restores only the routes of the host's own network configuration, so the agent
     /// must restore its own routes.
@@ -233,7 +233,7 @@ pub enum Target {
     Node,
     Leader,
     Follower,
-    /// The leader, and enough other members to form a quorum.
+    /// The fault targets the leader, and enough other members to form a quorum.
     Majority,
     Random,
 }

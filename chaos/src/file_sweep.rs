@@ -27,10 +27,10 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const RESTARTS: usize = 2;
 /// How long a member runs before it is killed again, which is long enough for it to open its files.
 const OPEN_TIME: Duration = Duration::from_secs(1);
-/// Values of this size are stored in blob files.
+/// The size of the test's large values, which is large enough that RocksDB stores them in blob files.
 const LARGE_BYTES: u64 = 256 << 10;
 const LARGE_KEYS: u64 = 8;
-/// Values of this size repeat one word, so that the log compresses them.
+/// The size of the test's small values. Each repeats one word, so that the store's log compresses it.
 const SMALL_BYTES: u64 = 512;
 const SMALL_WRITES: usize = 50;
 
@@ -52,7 +52,7 @@ pub struct FileSweepArgs {
     /// The seed that decides which data is written and which faults are chosen.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The store [default: `xebec` beside this program].
+    /// The datastore program to test [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// The folder for the members' data and logs. Its former content is removed.
@@ -149,7 +149,7 @@ impl Sweep {
         Ok(())
     }
 
-    /// Returns the faults to inject, each with the file of the first member that it changes.
+    /// Returns the faults to inject, each paired with the file that it changes in the first member's data directory.
     fn faults(&mut self, args: &FileSweepArgs) -> Result<Vec<(PathBuf, Fault)>> {
         let (saved, older) = (self.saved(0), self.older());
         let mut all = files::list(&saved)?;

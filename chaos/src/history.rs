@@ -131,7 +131,8 @@ pub struct Transaction {
     pub serializable: bool,
 }
 
-/// A transaction's condition that a key holds a value. `by` says which comparison is sent to the server.
+/// A transaction's condition that a key holds a value. `by` says what the server is asked to compare: the value itself, or the key's
+/// modification or create revision.
 #[derive(Clone, Debug, Serialize)]
 pub struct Condition {
     pub key: Key,
@@ -189,7 +190,7 @@ pub struct Session {
     pub member: usize,
     pub start_revision: i64,
     pub prev_kv: bool,
-    /// The key space that is watched, or `None` for all spaces.
+    /// The group of test keys that is watched, or `None` if all groups are watched.
     pub space: Option<Space>,
     pub responses: Vec<Response>,
     /// The compaction revision, if the stream ended because its history was compacted.
@@ -248,8 +249,8 @@ pub struct MemberEnd {
 }
 
 impl MemberEnd {
-    /// Creates the final state of the component `name` from the `result` of checking it at the end of the run. It is for components that,
-    /// unlike store members, have no history to compare.
+    /// Records whether the component `name` was healthy at the end of the run, given the `result` of checking it. It is for components
+    /// that, unlike store members, have no history to compare.
     pub fn of(name: impl Into<String>, result: anyhow::Result<()>) -> Self {
         Self {
             name: name.into(),
@@ -340,7 +341,8 @@ pub struct Exhaustion {
     /// The time of the fault, since the start of the run.
     pub at: Duration,
     pub fault: String,
-    /// The pods in the order in which upstream would evict them, ending at the pod that exhausted the resource.
+    /// The node's pods in the order in which upstream's kubelet would evict them, up to and including the pod that exhausted the node's
+    /// resource.
     pub ranking: Vec<String>,
     /// The evicted pods, in the order of their Events.
     pub evicted: Vec<String>,
@@ -367,7 +369,7 @@ pub struct Sample {
     /// The time between the fault and this request.
     pub after: Duration,
     pub is_served: bool,
-    /// The node that the client took for the holder of the load balancer's address, and so sent the request to.
+    /// The node to which the client sent the request, because it believed that this node held the load balancer's address.
     pub holder: Option<usize>,
     /// Whether the node that runs the Service's pod was Ready, or `None` if no master responded.
     pub is_ready: Option<bool>,
@@ -404,7 +406,8 @@ pub struct History {
 }
 
 impl Operation {
-    /// Returns the transaction with its response's revision, success flag and read results, if the call got a response.
+    /// If this operation is a transaction that got a response, returns the transaction, the response's revision, whether it succeeded, and
+    /// what it read.
     pub fn answered(&self) -> Option<(&Transaction, i64, bool, &[Option<Seen>])> {
         match (&self.call, &self.outcome) {
             (

@@ -30,7 +30,7 @@ use masters::Masters;
 /// The timeout of one request.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 const WATCHERS: u32 = 4;
-/// The names of the fake nodes. There are several, so that a pod could be bound twice.
+/// The names of the fake nodes. There are several, so that the test can detect a pod that is bound to two different nodes.
 const NODES: [&str; 3] = ["fake-1", "fake-2", "fake-3"];
 
 /// The state that the chaos test's Kubernetes API clients share. Its field `shared` holds the state that the test's etcd API clients use

@@ -51,7 +51,7 @@ enum Command {
     Run(run::RunArgs),
     /// Prove that the checkers find bugs: each of a server's planted bugs must be caught.
     Planted(planted::PlantedArgs),
-    /// Kill the leading one of three masters again and again, and measure how long writes and pods wait.
+    /// Repeatedly kill the leader of three masters, and measure how long writes and the scheduling of pods are delayed.
     Failover(failover::FailoverArgs),
     /// Kill the leading master in the middle of a rolling update on real nodes, under requests that must all be answered.
     Rollout(rollout::RolloutArgs),

@@ -21,7 +21,7 @@ const MINUTES: f64 = 0.25;
 
 #[derive(Args, Clone)]
 pub struct PlantedArgs {
-    /// The server with its bugs, e.g. the example `serve` of etcd-api built with `--features planted-bugs`.
+    /// A server with deliberately planted bugs, e.g. the example `serve` of etcd-api built with `--features planted-bugs`.
     #[arg(long, value_name = "FILE")]
     program: PathBuf,
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]

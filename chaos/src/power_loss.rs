@@ -39,7 +39,7 @@ pub struct PowerLossArgs {
     /// The seed that decides which data is written and which unsynced changes are lost.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The store: a program that takes etcd's flags [default: `xebec` beside this program].
+    /// The datastore to test, which must accept etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// The library that records disk operations, from the package disk-trace [default: beside this program].

@@ -77,7 +77,8 @@ pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result
     }
 }
 
-/// Checks once that the cluster works. `new` names the pods and the Service that are created for this check.
+/// Checks, without retrying, that new pods are Ready on all nodes and can reach the other pods and the Services. `new` names the pods and
+/// the Service that are created for this check.
 async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     create(&mut api, &format!("{OBJECTS}/services"), &service(new)).await?;

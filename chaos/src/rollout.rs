@@ -1,6 +1,6 @@
-//! `chaos rollout`: kills the leading master in the middle of a rolling update on real nodes that is also a scale-up. It measures the time
-//! until writes are accepted and a pod is bound. It checks that the update completes, that the Service loses no request that one of its
-//! endpoints could have answered, and that no pod is bound or run twice.
+//! `chaos rollout`: kills the leading master while a Deployment on real nodes is being updated and scaled up at the same time. It measures
+//! the time until writes are accepted and a pod is bound. It checks that the update completes, that the Service loses no request that one
+//! of its endpoints could have answered, and that no pod is bound or run twice.
 
 mod bindings;
 pub mod requests;
@@ -36,21 +36,21 @@ pub struct RolloutArgs {
     runs: usize,
     #[arg(long, default_value_t = 3)]
     masters: usize,
-    /// Nodes that run the pods.
+    /// The number of nodes that run the pods.
     #[arg(long, default_value_t = 2)]
     agents: usize,
     /// The number of pods that the Deployment is scaled up to during the update. It starts with a fifth as many.
     #[arg(long, default_value_t = 50)]
     pods: usize,
-    /// The server [default: `xebec` beside this program].
+    /// The server program to test [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     data_dir: PathBuf,
-    /// The longest time that any run may take until writes are accepted, in seconds; 0 for no limit.
+    /// Fail if, in any run, writes are not accepted within this many seconds of the leader's kill; 0 for no limit.
     #[arg(long, default_value_t = 2.0)]
     write_limit: f64,
-    /// The longest time that any run may take until a pod is bound, in seconds; 0 for no limit.
+    /// Fail if, in any run, no pod is bound to a node within this many seconds of the leader's kill; 0 for no limit.
     #[arg(long, default_value_t = 3.0)]
     bind_limit: f64,
 }
@@ -126,8 +126,8 @@ fn start_size(args: &RolloutArgs) -> usize {
     (args.pods / 5).max(2)
 }
 
-/// Returns the network namespace and the target addresses of the Service's two clients. One is outside the cluster and calls the NodePort
-/// of every node. The other is on a node and calls the cluster IP.
+/// Describes the two clients that call the test's Service: for each, its network namespace and the addresses that it calls. One is outside
+/// the cluster and calls the NodePort of every node. The other is on a node and calls the cluster IP.
 pub fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
     let agents = cluster.agents.len();
     let node = |number| cluster.address(cluster.agent_host(number));

@@ -26,13 +26,13 @@ use crate::{addresses, operations, upgrade, volumes};
 
 #[derive(Args, Clone)]
 pub struct RunArgs {
-    /// How long faults go on.
+    /// How long faults are injected, in minutes.
     #[arg(long, default_value_t = 3.0)]
     pub minutes: f64,
-    /// The components to run, which also decide the clients' load.
+    /// The components that the test cluster runs. They also decide which workload the clients run.
     #[arg(long, value_enum, default_value_t = Level::Store)]
     pub level: Level,
-    /// Which faults: names separated by commas, or `mixed` for all that this machine can do.
+    /// The faults to inject: names separated by commas, or `mixed` for all that this machine can inject.
     #[arg(
         long,
         value_name = "LIST",
@@ -46,19 +46,19 @@ pub struct RunArgs {
     /// The seed of the fault schedule. Without it, a new seed is chosen.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// The server: a program that takes etcd's flags [default: `xebec` beside this program].
+    /// The server program to test, which must accept etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
     /// A newer server binary. At the level `cluster`, masters and real nodes are upgraded to it and rolled back while leaders are killed,
     /// which needs root. At other levels, or with a list of faults, each member runs it from its first rolling restart on.
     #[arg(long, value_name = "FILE")]
     pub upgrade_to: Option<PathBuf>,
-    /// How long a client may be without a response in an upgrade.
+    /// The longest time that a client may go without a response during an upgrade test, in seconds.
     #[arg(long, default_value_t = 3.0)]
     pub leader_change_seconds: f64,
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Run two masters and a witness. This needs the level `cluster`.
+    /// Run two masters and a witness. This needs `--level cluster`.
     #[arg(long, conflicts_with = "upgrade_to")]
     pub witness: bool,
     /// The number of nodes that run real containers, in addition to the masters. It applies at the levels `nodes` and `operations`, and in
@@ -77,7 +77,7 @@ pub struct RunArgs {
     /// A variable for the members' environment: NAME=VALUE. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     pub environment: Vec<(String, String)>,
-    /// Write a report here: one HTML page that needs nothing else.
+    /// Write a report of the run to this file, as one self-contained HTML page.
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
     /// The number of clients that read and write the test's registers, lists and pairs of keys.
@@ -183,7 +183,7 @@ impl Default for RunArgs {
 }
 
 impl RunArgs {
-    /// Returns the command line that repeats the schedule of faults of `seed`.
+    /// Returns the command line that runs the test again with the fault schedule that `seed` produces.
     fn command(&self, seed: u64) -> String {
         let (minutes, faults) = (self.minutes, self.faults.join(","));
         let level = match self.level {
@@ -316,7 +316,7 @@ impl Load {
     }
 }
 
-/// The size of a disk that a fault can fill, in bytes. It is large enough for the store's own reserve.
+/// The size of a disk that a fault can fill, in bytes. It is large enough for the disk space that the store reserves.
 const DISK_BYTES: u64 = 320 << 20;
 /// The size of a master's disk, in bytes. It also holds the audit logs, and the stores that restores have replaced.
 const MASTER_DISK_BYTES: u64 = 1 << 30;

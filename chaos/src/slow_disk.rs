@@ -25,10 +25,10 @@ const READ_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Args, Clone)]
 pub struct SlowDiskArgs {
-    /// The server: NAME=PROGRAM.
+    /// The datastore to start and test, as NAME=PROGRAM.
     #[arg(long, value_name = "NAME=PROGRAM", default_value = "xebec")]
     start: Start,
-    /// Members of the cluster.
+    /// The number of members in the cluster.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
     /// The library that delays fsync (package slow-fsync).
@@ -40,7 +40,7 @@ pub struct SlowDiskArgs {
     shim: PathBuf,
     #[arg(long, value_name = "DIR", default_value = "slow-disk")]
     data_dir: PathBuf,
-    /// Length of each step.
+    /// How long the test runs at each fsync delay, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
     #[arg(long, default_value_t = 50)]

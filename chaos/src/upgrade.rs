@@ -21,7 +21,7 @@ use crate::volumes::nothing_is_mounted;
 
 const PODS: usize = 4;
 const LIMIT: Duration = Duration::from_secs(120);
-/// How long the clients run against each mixture of versions during an upgrade.
+/// How long the clients run after each machine's restart in an upgrade, so that they meet every mixture of old and new versions.
 const BETWEEN: Duration = Duration::from_secs(3);
 
 /// The workload of an upgrade test: real pods behind a Service, and the clients of that Service.
@@ -89,7 +89,7 @@ impl Containers {
     }
 }
 
-/// Upgrades the cluster and rolls it back, at least once, until `length` has passed.
+/// Repeatedly upgrades the cluster and rolls it back, until `length` has passed. It does so at least once.
 pub async fn there_and_back(
     nemesis: &Nemesis,
     cluster: &mut Cluster,

@@ -77,7 +77,7 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     })
 }
 
-/// Returns the folder in which the databases log their actions.
+/// Returns the folder in which the database pods of the volume test log what they do with their volumes.
 fn journal(cluster: &Cluster) -> Result<PathBuf> {
     Ok(std::path::absolute(cluster.folder().join("journal"))?)
 }
@@ -171,7 +171,7 @@ pub fn kill_databases(cluster: &Cluster, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the short-lived pods, because a restore brings back some whose volumes no longer exist.
+/// Deletes the volume test's short-lived pods, because restoring a snapshot brings back pods whose volumes no longer exist.
 pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
     let pods = format!("{PODS}?labelSelector=app%3D{}", objects::SCRATCH);
     let delete = async |api: &mut Api| {
@@ -182,7 +182,8 @@ pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
     asked(cluster, delete).await
 }
 
-/// Parses the databases' log. Each line has an action, a node, a pod, a claim and a value.
+/// Parses the log in which the test's database pods record what they do with their volumes. Each line has an action, a node, a pod, a claim
+/// and a value.
 pub fn read(journal: &str) -> Result<Vec<VolumeUse>> {
     let step = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();

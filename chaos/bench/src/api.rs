@@ -28,7 +28,7 @@ pub struct ApiArgs {
     /// the first.
     #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
     pub start: Vec<Start>,
-    /// The number of masters to start. The workers are spread over them. Only Xebec can have more than one.
+    /// The number of masters to start. The benchmark's clients are spread over them. Only Xebec can have more than one.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: u8,
     /// The number of times that each server of --start is started and measured.
@@ -85,7 +85,8 @@ const PARTS: [&str; 14] = [
     "custom",
     "definitions",
 ];
-/// The number of entries at the start of `PARTS` that form one run, because each uses the objects that the earlier ones left.
+/// The number of benchmark parts at the start of `PARTS` that measure the basic API verbs. They always run together, because each uses the
+/// objects that the earlier ones left.
 const VERBS: usize = 7;
 
 /// The flags, the kubeconfig and the open connections of an API benchmark.
@@ -296,7 +297,7 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Measures list requests for the existing ConfigMaps. Upstream's list of 10,000 has 10 MB, including managed fields.
+/// Measures list requests for the existing ConfigMaps. On upstream Kubernetes, a list of 10,000 of them is 10 MB, including managed fields.
 async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> Result<Row> {
     let size = setting.connections[0].length(MAPS).await?;
     println!("{name}: {:.1} MB each", size as f64 / 1e6);

@@ -62,8 +62,8 @@ pub async fn run(setting: &Setting) -> Result<()> {
     Ok(())
 }
 
-/// Measures custom resources and ConfigMaps, and returns the result for custom resources with ConfigMaps as its reference. Custom resources
-/// go first in each round, so that any warm-up of the server counts against them.
+/// Runs `measure` on custom resources and on ConfigMaps. Returns the result for custom resources, with the result for ConfigMaps as the
+/// baseline. Custom resources go first in each round, so that any warm-up of the server counts against them.
 async fn beside(measure: impl AsyncFn(Kind, usize) -> Result<Row>) -> Result<Row> {
     let mut custom = measure(THINGS, 0).await?;
     let mut built_in = measure(CONFIG_MAPS, 0).await?;

@@ -74,7 +74,8 @@ fn named<'a>(document: &'a Value, list: &str, name: &str) -> Result<&'a Value> {
     }
 }
 
-/// Returns the decoded base64 of the field `NAME-data`, or else the content of the file that the field `NAME` names.
+/// Reads a certificate or key from a kubeconfig entry. It decodes the base64 in the field `NAME-data`, or else reads the file whose path is
+/// in the field `NAME`.
 fn data(entry: &Value, name: &str) -> Result<Option<Vec<u8>>> {
     if let Some(encoded) = entry[format!("{name}-data")].as_str() {
         return Ok(Some(STANDARD.decode(encoded)?));

@@ -1,4 +1,5 @@
-//! The shared code of the benchmarks that consist of steps: servers take turns under one load, and are compared step by step.
+//! The shared code of the benchmarks that consist of steps. It runs the same steps against each server in turn, and compares the servers
+//! step by step.
 
 mod client;
 pub mod crds;
@@ -20,21 +21,21 @@ use self::report::{Cost, Run, Tolerance};
 pub use self::session::{NAMESPACE, Session};
 use crate::servers::Servers;
 
-/// The flags that say which servers run a load, and how their results are compared.
+/// The flags that say which servers a benchmark runs against, and how their results are compared.
 #[derive(Args)]
 pub struct Comparison {
     #[command(flatten)]
     pub servers: Servers,
-    /// How often each server is started. The tables show medians.
+    /// The number of times that each server is started and measured. The result tables show the medians.
     #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
-    /// Run Xebec under valgrind, and count its instructions instead of the other costs.
+    /// Run Xebec under valgrind, and count its instructions instead of measuring CPU time, disk writes and memory.
     #[arg(long, conflicts_with_all = ["kubeconfig", "masters", "sync_ms", "compare"])]
     pub instructions: bool,
-    /// Fail if a step costs a server this many percent more than it costs the first server, and name such steps.
+    /// Fail if a server uses this many percent more resources in a benchmark step than the first server does, and name such steps.
     #[arg(long, value_name = "PERCENT", conflicts_with = "kubeconfig")]
     tolerance: Option<u16>,
-    /// The costs that --tolerance applies to.
+    /// The kinds of resource usage that --tolerance checks for regressions.
     #[arg(
         long,
         value_name = "COST",
@@ -43,7 +44,8 @@ pub struct Comparison {
         requires = "tolerance"
     )]
     compare: Vec<Cost>,
-    /// The additional disk writes of a step, in MB, that never count as a regression. A flush may fall into either of two steps.
+    /// An increase in a benchmark step's disk writes of up to this many MB never counts as a regression, because a flush to disk may happen
+    /// in either of two steps.
     #[arg(
         long,
         value_name = "MB",
@@ -53,13 +55,13 @@ pub struct Comparison {
     noise_mb: f64,
 }
 
-/// The flags that make a load smaller or faster.
+/// The flags that scale a benchmark's number of objects and its rate of requests.
 #[derive(Args, Clone, Copy)]
 pub struct Size {
-    /// A factor for the numbers of objects and requests.
+    /// Multiply the numbers of objects and requests by this factor.
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = factor)]
     scale: f64,
-    /// A factor for the rate of requests.
+    /// Multiply the rate of requests by this factor.
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = factor)]
     pace: f64,
 }
@@ -86,7 +88,8 @@ fn factor(text: &str) -> Result<f64> {
 }
 
 impl Comparison {
-    /// Runs the load on each server, and prints the results. Fails if a cost exceeds the tolerance.
+    /// Runs the benchmark's `load` on each server, and prints the results. Fails if a server's resource usage exceeds that of the first
+    /// server by more than `--tolerance`.
     pub async fn run(&self, size: Size, load: impl AsyncFn(&Session) -> Result<()>) -> Result<()> {
         let servers = &self.servers;
         ensure!(

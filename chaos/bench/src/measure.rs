@@ -122,7 +122,7 @@ pub async fn timed<T>(
     Ok((value, elapsed, (!pids.is_empty()).then_some(used)))
 }
 
-/// Returns a reference value, or `None` if it is 0, which stands for unknown.
+/// Returns a reference result that a benchmark is compared with, or `None` if it is 0, which stands for unknown.
 fn known(value: f64) -> Option<f64> {
     Some(value).filter(|f| *f > 0.0)
 }

@@ -1,4 +1,4 @@
-//! The flags that say which control planes a load measures, and under which conditions.
+//! The flags that say which control planes a benchmark measures, and under which conditions.
 
 mod conditions;
 
@@ -33,7 +33,8 @@ pub struct Servers {
     /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.
     #[arg(long, value_name = "DIR", default_value = "bench-api")]
     pub data_dir: PathBuf,
-    /// Make each sync take this much longer. It needs a dynamically linked Xebec, and the package slow-fsync built beside this program.
+    /// Delay each of the server's disk syncs by this many milliseconds. This needs a dynamically linked Xebec, and the package slow-fsync
+    /// built beside this program.
     #[arg(long, value_name = "MILLISECONDS", conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u64).range(1..=1000))]
     sync_ms: Option<u64>,
     /// Before the benchmark, write small changes until Xebec's change journal is full and drops its oldest entry.
@@ -45,7 +46,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Prepares the masters that run already, and returns them.
+    /// Reads the kubeconfigs of the masters that are already running, and returns them. It first sets up the conditions that the flags ask
+    /// for: a full change journal, a warm-up or a slow disk.
     pub async fn running(&self) -> Result<Vec<Kubeconfig>> {
         let configs = self.kubeconfig.iter().map(|file| Kubeconfig::read(file));
         let configs = configs.collect::<Result<Vec<_>>>()?;
@@ -53,7 +55,8 @@ impl Servers {
         Ok(configs)
     }
 
-    /// Starts and prepares masters. `wrapper` is a command that runs each of them, or empty.
+    /// Starts masters, and sets up the conditions that the flags ask for, such as a warm-up or a slow disk. Each master runs under the
+    /// command `wrapper`, unless that is empty.
     pub async fn launch(&self, start: &Start, wrapper: &[String]) -> Result<Masters> {
         fs::create_dir_all(&self.data_dir)?;
         let mut command = Vec::new();
@@ -86,8 +89,8 @@ impl Servers {
         Ok(Preload::of(&self.data_dir.canonicalize()?))
     }
 
-    /// Returns `start` with its program replaced by a script that puts the wrapper `command` in front of the subcommand `server`, and runs
-    /// other subcommands directly. If `command` is empty, the program is unchanged.
+    /// Returns a copy of `start` whose program is a script that runs `COMMAND xebec server …`, so that `command` wraps the server. The
+    /// script runs Xebec's other subcommands directly. If `command` is empty, the program is unchanged.
     fn wrapped(&self, start: &Start, command: &[String]) -> Result<Start> {
         let (name, mut program) = (start.name.clone(), start.program.clone());
         if !command.is_empty() {

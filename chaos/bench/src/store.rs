@@ -26,7 +26,8 @@ use report::{Footprint, Summary};
 use server::{Peer, Role};
 pub use server::{Server, Start};
 
-/// The request rate of the open-loop case, as a fraction of the first server's highest rate.
+/// The request rate of the open-loop benchmark case, which sends at a fixed rate. It is a fraction of the highest throughput that the first
+/// server has reached.
 const OPEN_LOOP_SHARE: f64 = 0.8;
 /// How long servers stay idle after their start or a load, before their resource usage at rest is measured.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -55,22 +56,22 @@ pub struct StoreArgs {
     /// The folder for the data and logs of the started servers. Use a real disk on which fsync is not disabled.
     #[arg(long, value_name = "DIR", default_value = "bench-store")]
     data_dir: PathBuf,
-    /// Only these cases, e.g. put-1,get-100,idle,churn.
+    /// Run only these benchmark cases, e.g. put-1,get-100,idle,churn.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
-    /// Rounds of each case; servers take turns.
+    /// The number of rounds of each benchmark case. The servers take turns.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// Length of a round.
+    /// The length of each benchmark round, in seconds.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// How long the resource usage of the idle servers is measured, in seconds.
     #[arg(long, default_value_t = 10.0)]
     idle_seconds: f64,
-    /// The number of updates in the churn case. A long run uses 5000000.
+    /// The number of updates in the churn benchmark. Use 5000000 for a long run.
     #[arg(long, default_value_t = 500_000)]
     churn_updates: u64,
-    /// The interval between compactions in the churn case. A long run uses 60.
+    /// The interval between compactions in the churn benchmark, in seconds. Use 60 for a long run.
     #[arg(long, default_value_t = 5.0)]
     churn_compact_seconds: f64,
 }

@@ -21,8 +21,8 @@ const STREAMS: usize = 100;
 /// Finds the event boundaries in a watch stream, whose chunks may end anywhere.
 #[derive(Default)]
 struct Events {
-    /// The bytes of the current protobuf frame's length prefix that have arrived so far. The field `rest` counts the bytes of the frame
-    /// that are still to come.
+    /// The part of the next protobuf frame's length prefix that has arrived so far. Once the prefix is complete, the field `rest` counts
+    /// the frame's outstanding bytes.
     length: Vec<u8>,
     rest: usize,
 }

@@ -15,7 +15,7 @@ const CONFIGURATIONS: &str =
 const NAME: &str = "bench";
 /// The label key that says what a benchmark object is for.
 pub(super) const LABEL: &str = "bench";
-/// The label value of objects that match the webhook.
+/// The label value that makes an object match the benchmark's webhook.
 const MATCHED: &str = "asked";
 
 /// Runs the benchmark, and returns the results without and with the webhook.

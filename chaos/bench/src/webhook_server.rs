@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// The path at which the webhook also adds an annotation to each new object.
+/// The URL path of the mutating webhook, which admits each new object and adds an annotation to it.
 pub const MUTATE: &str = "mutate";
 const PATCH: &str =
     r#"[{"op":"add","path":"/metadata/annotations","value":{"example.com/admitted":"true"}}]"#;

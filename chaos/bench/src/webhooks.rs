@@ -13,7 +13,8 @@ use crate::load::{Comparison, NAMESPACE, Session, Size};
 use crate::webhook_server::{MUTATE, WebhookServer};
 
 const WRITES_A_SECOND: f64 = 80.0;
-/// The API paths at which the mutating and the validating webhook configuration are created, each with the URL paths of its webhooks.
+/// The mutating and the validating webhook configuration. Each entry holds the API path at which the configuration is created, and the URL
+/// paths of its webhooks.
 const CONFIGURATIONS: [(&str, &[&str]); 2] = [
     (
         "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",

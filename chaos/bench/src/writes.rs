@@ -17,14 +17,14 @@ use crate::load::objects::{Leases, RENEWALS_A_DAY, core, hash, new_time, record_
 use crate::load::{Comparison, Format, Informer, Role, Session, Size};
 use crate::messages::{ConfigMap, ObjectMeta};
 
-/// The number of writes of each kind.
+/// The number of writes that the benchmark makes for each kind of write that it measures.
 const COUNT: usize = 10_000;
 const WRITES_A_SECOND: f64 = 150.0;
 const IDLE_SECONDS: usize = 120;
 /// The megabytes written as a warm-up. They are enough for Xebec's log to begin reusing old segments instead of zero-filling new ones.
 const WARM_UP_MB: usize = 128;
 
-/// The number of creations in a day, at a hundred objects an hour.
+/// The number of objects that are created in a typical day, assuming a hundred an hour.
 const CREATIONS_A_DAY: usize = 2_400;
 /// The number of updates in a day, for a hundred objects that are each updated every half hour.
 const UPDATES_A_DAY: usize = 4_800;

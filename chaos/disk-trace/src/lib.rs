@@ -31,7 +31,7 @@ struct Trace {
     /// The path of the traced folder, without a trailing slash.
     folder: Vec<u8>,
     file: c_int,
-    /// The path of the marker file whose existence makes the process exit.
+    /// The path of a marker file. Once that file exists, the traced process ends at its next traced call.
     end: CString,
     /// The number of syncs that have started.
     syncs: u64,

@@ -5,41 +5,41 @@
 /// One file system change, or the start or end of a sync. Inode numbers identify files and folders; a new file may reuse the number of a
 /// deleted one.
 pub enum Record<'a> {
-    /// Kind 0: the process has started, and traces this folder.
+    /// A trace record of kind 0: a process has started, and traces the changes in `folder`.
     Root { folder: u64 },
-    /// Record type 1: an empty file called `name` was created in `folder`.
+    /// A trace record of kind 1: an empty file called `name` was created in `folder`.
     File {
         folder: u64,
         inode: u64,
         name: &'a [u8],
     },
-    /// Kind 2: an empty folder with this name was created in `folder`.
+    /// A trace record of kind 2: an empty folder called `name` was created in `folder`.
     Folder {
         folder: u64,
         inode: u64,
         name: &'a [u8],
     },
-    /// Kind 3: bytes were written at an offset in a file.
+    /// A trace record of kind 3: bytes were written at an offset in a file.
     Write {
         inode: u64,
         offset: u64,
         bytes: &'a [u8],
     },
-    /// Kind 4: `len` zero bytes were written at an offset in a file.
+    /// A trace record of kind 4: `len` zero bytes were written at an offset in a file.
     Zeros { inode: u64, offset: u64, len: u64 },
-    /// Kind 5: a file was resized to `size`. Added bytes are zero.
+    /// A trace record of kind 5: a file was resized to `size`. Added bytes are zero.
     Size { inode: u64, size: u64 },
-    /// Kind 6: a name was removed from `folder`.
+    /// A trace record of kind 6: the entry `name` was removed from `folder`.
     Remove { folder: u64, name: &'a [u8] },
-    /// Kind 7: an entry was renamed, replacing any entry that had the new name. The old name is NUL-terminated.
+    /// A trace record of kind 7: a file or folder was renamed, replacing any entry that had the new name. The old name is NUL-terminated.
     Rename {
         from: u64,
         to: u64,
         names: (&'a [u8], &'a [u8]),
     },
-    /// Kind 8: a sync has started. Syncs are numbered from 1 in each process.
+    /// A trace record of kind 8: a sync of the file `inode` has started. Syncs are numbered from 1 in each process.
     SyncBegins { inode: u64, number: u64 },
-    /// The record of kind 9: the sync of the file `inode` has succeeded. `number` identifies that sync call in the trace.
+    /// A trace record of kind 9: the sync of the file `inode` has succeeded. `number` identifies that sync call in the trace.
     SyncEnds { inode: u64, number: u64 },
 }
 

@@ -14,7 +14,8 @@ struct Append<'a> {
 #[derive(Default)]
 struct List<'a> {
     appends: HashMap<&'a str, Append<'a>>,
-    /// Each read of the list: its operation, which has its start, its end and whether it may be stale, and the value that it returned.
+    /// Each read of the list, as the client's operation and the value that it returned. The operation tells when the read started and
+    /// ended, and whether it may be stale.
     reads: Vec<(&'a Operation, &'a str)>,
     end: &'a str,
 }

@@ -50,7 +50,8 @@ fn first_key(transaction: &Transaction) -> Option<Key> {
     written.or_else(|| transaction.reads.first().copied())
 }
 
-/// Assigns a number to each value of an object. The number 0 stands for no value.
+/// Numbers the distinct values that were written to or read from a test object, for the linearizability search. The number 0 stands for no
+/// value.
 #[derive(Default)]
 struct Values(HashMap<Value, u32>);
 

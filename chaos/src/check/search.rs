@@ -111,7 +111,8 @@ impl Timeline {
         self.prev[next] = at;
     }
 
-    /// Removes the call at `at` and its return from the timeline, because the call has been linearized.
+    /// Removes a client call and its return from the timeline of calls that the linearizability search still has to order. `at` is the
+    /// call's index in the timeline.
     fn lift(&mut self, at: usize) {
         self.unlink(at);
         if let Some(back) = self.returns[self.entries[at].0] {

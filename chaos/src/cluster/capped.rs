@@ -14,7 +14,8 @@ use super::{Cluster, Member};
 const DISK_BYTES: u64 = 512 << 20;
 const MEMORY_BYTES: u64 = 1 << 30;
 const PROCESSES: u64 = 2000;
-/// A script that runs the agent with the pods' logs on the agent's own disk. `$0` is the path of the log directory on that disk.
+/// A script that bind-mounts the directory `$0` on `/var/log/pods` and then runs the agent, so that pod logs are written to the node's own
+/// test disk.
 const WITH_LOGS: &str =
     r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
 const FLAGS: [&str; 8] = [
@@ -31,8 +32,8 @@ const FLAGS: [&str; 8] = [
 ];
 
 impl Cluster {
-    /// Returns the number of the test network's host that runs the node with capped resources. It is one higher than the number of the host
-    /// that runs the test's clients.
+    /// Returns the index of the test host on which the node with capped resources runs. That host follows the agents' hosts and the
+    /// clients' host.
     fn capped_host(&self) -> usize {
         self.agent_host(self.agents.len() + 1)
     }

@@ -1,5 +1,5 @@
-//! Checks a standalone store's files for evidence that it uses data format 3 (ADR 0151). This ensures that the injected faults affect
-//! compressed records and rows that refer to other rows.
+//! Checks a standalone store's files for evidence that it uses data format 3 (ADR 0151). This ensures that the injected faults also hit
+//! that format's features: compressed log records, and database rows that refer to another row for their value.
 //!
 //! Programs without that format, such as etcd and Xebec 0.4, pass these checks.
 

@@ -39,7 +39,7 @@ impl Member {
         self.folder.join("data").join(&self.name)
     }
 
-    /// Returns whether the member has a datastore in the format that version 0.4 cannot read.
+    /// Returns whether the member's datastore is in format 3, which Xebec 0.4 cannot read.
     pub fn has_compact_data(&self) -> bool {
         ["server/store", "witness/store", ""].iter().any(|store| {
             let identity = std::fs::read_to_string(self.data().join(store).join("store.json"));

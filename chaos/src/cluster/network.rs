@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use testbed::{Host, sandbox};
 
-/// The last byte of the first host's IP address. `API_VIP` and `POOL_ADDRESS` are also the last bytes of addresses.
+/// The last octet of the first host's IP address. The next two constants, `API_VIP` and `POOL_ADDRESS`, are last octets too.
 const FIRST_HOST: u8 = 10;
 const API_VIP: u8 = 5;
 const POOL_ADDRESS: u8 = 6;

@@ -24,8 +24,8 @@ pub struct Expected {
     /// The names of the health checks that can detect the fault. At least one of them must fail.
     checks: &'static [&'static str],
     hosts: Vec<usize>,
-    /// The items that the fault will remove from the node, such as processes or routes, as [`state`] listed them before the fault. `None`
-    /// unless the node can repair the fault by itself.
+    /// The node's state before the fault, as [`state`] lists it: the processes, routes or other items that the fault will remove. It is
+    /// `None` unless the node can repair the fault by itself.
     before: Option<BTreeSet<String>>,
 }
 

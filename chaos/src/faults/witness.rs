@@ -6,8 +6,8 @@ use testbed::until;
 use crate::cluster::{Cluster, leader};
 use crate::failover::{CONFIG_MAPS, LIMIT, leading, written};
 
-/// Makes one of the two masters miss a write, and then kills the other, which stays down. Fails unless the lagging master becomes the
-/// leader and has the write that it missed.
+/// Tests failover in a cluster of two masters and a witness. It makes one master miss a write, and then kills the other, which stays down.
+/// Fails unless the lagging master becomes the leader and has the write that it missed.
 pub async fn leave_ahead(cluster: &mut Cluster, unique: u64) -> Result<()> {
     for number in 0..cluster.members.len() {
         cluster.await_response(number, LIMIT).await?;

@@ -17,7 +17,7 @@ const MAKE_EVERY: Duration = Duration::from_secs(5);
 /// The maximum number of Jobs, so that a long run does not fill the cluster with them.
 const MAX_JOBS: u64 = 60;
 const MAX_COMPLETIONS: u64 = 4;
-/// The pods' label with the Job's name.
+/// The pod label that holds the name of the pod's Job.
 pub const LABEL: &str = "batch.kubernetes.io/job-name";
 
 /// Creates a Job from time to time, and retries each request until the Job is known to exist.

@@ -15,7 +15,7 @@ use crate::cluster::Api;
 use crate::history::{Call, Operation, Outcome, Transaction};
 
 const RETRY: Duration = Duration::from_millis(50);
-/// The mean number of calls after which a client switches masters without a failure.
+/// The mean number of calls after which a client switches to another master even though nothing has failed.
 const MOVE_EVERY: u64 = 50;
 
 pub struct Masters {

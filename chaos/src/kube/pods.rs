@@ -14,7 +14,8 @@ use crate::cluster::Api;
 use crate::failover::node;
 use crate::load::pause;
 
-/// The kind, resource and name of each workload. The name is also the label of its pods.
+/// The kind, the plural resource name and the object name of each test workload. The object name is also the `app` label of the workload's
+/// pods.
 pub const WORKLOADS: [(&str, &str, &str); 2] = [
     ("Deployment", "deployments", "front"),
     ("StatefulSet", "statefulsets", "db"),

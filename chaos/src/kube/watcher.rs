@@ -12,7 +12,7 @@ use crate::history::{Mark, Response, Session, Space};
 
 /// How long a watch may deliver nothing before the watcher disconnects from its master, which may be partitioned.
 const SILENCE: Duration = Duration::from_secs(4);
-/// The mean number of events after which a watcher switches masters without a failure.
+/// The mean number of events after which a watcher switches to another master even though nothing has failed.
 const LEAVE_EVERY: u64 = 400;
 
 /// Runs one watcher, which records its events until it has seen the last revision of the run.

@@ -15,7 +15,7 @@ use crate::history::{Call, Condition, Key, Operation, Outcome, Seen, Transaction
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 /// The delay before trying the next member when a member is unreachable.
 const RETRY: Duration = Duration::from_millis(50);
-/// The mean number of calls after which a client switches members without a failure.
+/// The mean number of calls after which a client switches to another member even though nothing has failed.
 const MOVE_EVERY: u64 = 50;
 
 pub struct Caller {

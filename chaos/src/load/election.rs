@@ -11,7 +11,7 @@ use crate::history::{By, Call, Condition, Key, Space, Transaction, Value};
 const TTL_SECONDS: i64 = 2;
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 const CAMPAIGN_EVERY: Duration = Duration::from_millis(300);
-/// The number of fenced writes between two lease keepalives.
+/// The number of writes that an elected client makes between two keepalives of its election lease.
 const WRITES_PER_KEEPALIVE: u64 = 3;
 
 pub async fn run(mut caller: Caller) {

@@ -18,9 +18,8 @@ const PAIRS: usize = 3;
 /// new one.
 const CALLS_PER_OBJECT: u32 = 150;
 
-/// The counters that determine which test objects (registers, lists and pairs of keys) the clients currently use. A fixed number of objects
-/// of each kind is in use at a time. Each counter counts the calls for one of these positions, and after a fixed number of calls a new
-/// object replaces the one in that position.
+/// Decides which test objects (registers, lists and pairs of keys) the clients currently use. Each kind has a fixed number of slots, each
+/// with one object and a counter of calls. After a fixed number of calls, a slot moves on to a new object.
 #[derive(Default)]
 pub struct Objects {
     registers: [Cell<u32>; REGISTERS],

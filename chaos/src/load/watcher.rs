@@ -17,7 +17,7 @@ use crate::history::{Event, Gone, Mark, PREFIX, Response, Session, Space};
 /// The idle time after which a watcher leaves its member, which may be partitioned.
 const SILENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
-/// The mean number of messages after which a watcher switches members without a failure.
+/// The mean number of messages after which a watcher switches to another member even though nothing has failed.
 const LEAVE_EVERY: u64 = 2000;
 /// The maximum number of revisions by which a watcher deliberately goes back when it resumes its watch on another member, so that it
 /// receives those events again.

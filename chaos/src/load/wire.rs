@@ -1,4 +1,4 @@
-//! Converts between the history's types and etcd's messages.
+//! Converts between the calls and outcomes in a chaos run's history and etcd's gRPC messages.
 
 use anyhow::{Context, Result, bail};
 use bench::Client;

@@ -40,7 +40,8 @@ fn manifest() -> Json {
     ]})
 }
 
-/// Puts the manifest on each master that lacks it, as configuration management would, and waits until the application responds.
+/// Installs the test application by writing its add-on manifest on each master that lacks it, as configuration management would. Waits
+/// until the application responds.
 pub async fn install(cluster: &Cluster) -> Result<()> {
     for master in cluster.serving() {
         let file = cluster.members[master]

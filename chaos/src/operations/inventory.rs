@@ -39,16 +39,16 @@ const FIELDS: &[&str] = &[
     "/status/containerStatuses/0/containerID",
 ];
 
-/// The keys of the cluster settings' ConfigMap that are compared separately from the rest of it. Otherwise an allowed change to one of
-/// these keys could hide a change to the settings.
+/// The data keys that are taken out of the cluster settings' ConfigMap and checked for changes separately. Otherwise an allowed change to
+/// one of these keys could hide a change to the settings.
 const BESIDE_SETTINGS: [&str; 2] = ["cluster-ca", "store-cluster-id"];
-/// ConfigMaps that publish the CA.
+/// The ConfigMaps that publish the cluster's CA certificate, each as `/NAME`.
 const WITH_CA: &[&str] = &[
     "/cluster-ca",
     "/kube-root-ca.crt",
     "/extension-apiserver-authentication",
 ];
-/// The key suffixes of the ConfigMaps whose data mentions masters or join tokens, and may therefore change.
+/// The ConfigMaps whose data mentions masters or join tokens, and may therefore change. Each is given as `/NAME`.
 const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config", "/xebec-master-names"];
 
 type Fields = BTreeMap<&'static str, Json>;

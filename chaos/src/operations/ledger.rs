@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 /// The record of which writes must exist and which must not, for one client that sends one write at a time.
 #[derive(Clone, Default)]
 pub struct Ledger {
-    /// For each write whose state is known, whether it must exist or must be absent.
+    /// Maps the sequence number of each write whose outcome is known to `true` if the write must exist, or to `false` if it must be absent.
     exists: BTreeMap<u64, bool>,
     /// The number of the last write that was sent.
     last: u64,
@@ -43,8 +43,9 @@ impl Ledger {
         }
     }
 
-    /// Rolls the ledger back to the checkpoint `to`. It must be called after all masters of the replaced cluster have stopped. `first_new`
-    /// is the number of the first write that may have reached the restored cluster; earlier writes can only have reached the old masters.
+    /// Resets the record of expected writes to the checkpoint `to`, from which the cluster has been restored. It must be called after all
+    /// of the old masters have stopped. `first_new` is the number of the first write that may have reached the restored cluster; earlier
+    /// writes can only have reached the old masters.
     pub fn go_back(&mut self, to: &Checkpoint, first_new: u64) {
         self.exists.clone_from(&to.before.exists);
         let undone = to.last_possible.map_or(first_new, |last| last + 1)..first_new;

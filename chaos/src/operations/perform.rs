@@ -9,8 +9,8 @@ use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
 use crate::cluster::Api;
 
-/// The minimum number of client writes to wait for while a restored copy of the cluster runs beside the original. This many writes take
-/// longer than an election of the holder of a virtual IP address.
+/// The number of client writes to wait for while a restored copy of the cluster runs beside the original. They take longer than a machine
+/// would need to win the election for a virtual IP address.
 const WRITES_BESIDE_A_COPY: u64 = 15;
 
 impl Operator {

@@ -1,4 +1,4 @@
-//! The procedures of the manual, and the choice of the one that runs next. It does no I/O.
+//! Lists the operating procedures from Xebec's manual that the test performs, and chooses which one runs next. It does no I/O.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,15 +31,15 @@ pub enum Procedure {
     RestoreToTime,
     /// A namespace is deleted, and `xebec undo` brings it back.
     Undo,
-    /// The last snapshot is started on another machine, beside the cluster.
+    /// A copy of the cluster is restored from the last snapshot on another machine, while the cluster keeps running.
     TestBackup,
-    /// The majority is lost, and the last master becomes the cluster.
+    /// A majority of the masters is lost, and the cluster is reset so that the surviving master is its only member.
     Reset,
     /// Both masters are lost with their disks, and the cluster is recovered from the witness.
     RecoverFromWitness,
     /// All machines restart in turn, with the program of --upgrade-to if there is one.
     Upgrade,
-    /// All machines go back to --program.
+    /// All machines are rolled back to the older binary, which --program names.
     RollBack,
 }
 

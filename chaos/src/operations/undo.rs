@@ -11,7 +11,8 @@ use crate::cluster::Api;
 use crate::volumes::IMAGE;
 
 const NAMESPACES: &str = "/api/v1/namespaces";
-/// The name of the namespace and of each object in it. Every round reuses the name, so an undo must find the most recent deletion.
+/// The name of the namespace that the test deletes, and of each object in it. Every round of the test reuses the name, so `xebec undo` must
+/// find the most recent deletion.
 const NAME: &str = "mistake";
 
 /// Returns the objects to delete and recover, each with the path of its collection.

@@ -1,4 +1,4 @@
-//! Verifies the invariants that must hold after every procedure.
+//! Verifies the invariants that must hold after every operating procedure, such as a restore or an upgrade.
 
 use anyhow::{Context, Result, ensure};
 use testbed::until;

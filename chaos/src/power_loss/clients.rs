@@ -25,9 +25,9 @@ const VALUE_BYTES: [u64; 4] = [40, 2_000, 60_000, 900_000];
 struct Attempt {
     /// The value to write, or `None` to delete the key.
     value: Option<Bytes>,
-    /// The length of the disk trace when the write was sent.
+    /// The length that the trace of disk operations had when the client sent the write.
     asked: u64,
-    /// The length of the disk trace when the write was acknowledged, if it was.
+    /// The length that the trace of disk operations had when the write was acknowledged, or `None` if it was not acknowledged.
     acknowledged: Option<u64>,
 }
 

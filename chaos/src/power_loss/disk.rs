@@ -25,8 +25,7 @@ const SECTOR: usize = 512;
 pub enum Kept {
     None,
     All,
-    /// The unsynced changes before a random moment survive the power loss, and so does a part of the change at that moment. The moment is
-    /// chosen separately for each file.
+    /// For each file, a random unsynced change is chosen. The changes before it survive the power loss, and so does a part of that change.
     Earlier,
     /// Any subset of the unsynced changes survives, each perhaps only in part.
     Any,

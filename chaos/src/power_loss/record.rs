@@ -1,4 +1,4 @@
-//! Parses the trace of a process's disk operations that the library disk-trace has recorded. That library describes the format.
+//! Parses a trace of a process's disk operations. The library disk-trace records such traces, and documents their format.
 
 use std::path::Path;
 

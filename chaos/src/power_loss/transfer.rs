@@ -1,5 +1,5 @@
-//! Tests a member that loses power while it joins and receives a snapshot from another member, and again when it returns after a long
-//! absence. Whatever is left on its disk, it must come back with the same data as the others.
+//! Tests power losses of a store member while it receives a Raft snapshot: when it first joins, and when it returns after a long absence.
+//! Whatever is left on its disk, it must come back with the same data as the other members.
 
 use std::rc::Rc;
 
@@ -57,8 +57,8 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     store.cluster.stop().await
 }
 
-/// Returns the number of records, from the start of the disk trace, after which the member's identity is durable on disk. A member that
-/// lost power before that point could only rejoin if the other members forgot that they have met it.
+/// Returns how many records of the disk trace it takes until the member's identity is durable on disk. A member that loses power earlier
+/// has no identity, and cannot rejoin while the other members remember having met it.
 fn named(records: &[Traced]) -> Option<usize> {
     let mut records = records.iter().enumerate();
     let folder = records.find_map(|(_, traced)| match &traced.record {

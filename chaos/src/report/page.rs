@@ -1,4 +1,4 @@
-//! The report: one HTML page without scripts, fonts or images from elsewhere; readable on a phone.
+//! Renders the report of a chaos run as one HTML page, which loads no external scripts, fonts or images and is readable on a phone.
 
 use std::fmt::Write;
 

@@ -18,7 +18,7 @@ const MAX_WIDTH: f64 = 4000.0;
 /// The colour of each member, from a palette that suits colour-blind readers.
 const COLOURS: [&str; 5] = ["#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9"];
 
-/// The count and the latencies of the calls that ended within one second of the run.
+/// The count and the latencies of the calls that ended during one particular second of a run.
 #[derive(Default, Clone)]
 struct Second {
     answered: usize,

@@ -41,7 +41,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Starts one client in each network namespace, which calls its addresses in turn. Counting begins once all addresses respond.
+    /// Starts one client in each network namespace of `hosts`. Each client waits until all of its target addresses respond, and then calls
+    /// them in turn and counts the outcomes.
     pub fn start(hosts: Vec<(PathBuf, Vec<SocketAddr>)>) -> Result<Self> {
         let mut clients = Self {
             stopping: Arc::default(),

@@ -1,4 +1,5 @@
-//! The Deployment that is updated and scaled, and its Service: the requests that change them, and waits for the changes to take effect.
+//! The workload of the rollout test: a Deployment and its Service. It creates them, updates and scales the Deployment, and waits for each
+//! change to take effect.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,8 +21,8 @@ pub const NODE_PORT: u16 = 30080;
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Creates the Deployment and its Service. On each start, a container appends its node's name to a file in `starts` that is named by its
-/// pod's uid.
+/// Creates the Deployment and the Service of the rollout test. Whenever a container starts, it appends its node's name to the file
+/// `POD_UID` in the folder `starts`.
 pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},

@@ -76,8 +76,8 @@ pub async fn collect(
     })
 }
 
-/// Queries each store member at the end of a run, and records in `members` its state hash and a digest of its watch events. Returns the
-/// watch events of the first member that reports any.
+/// Queries each store member at the end of a run, and records in `members` the hash of its data and a hash of its history of changes.
+/// Returns the history of the first member that reports a non-empty one.
 async fn ask_members(members: &mut [MemberEnd], urls: &[String], last: i64) -> Vec<Event> {
     let mut events = Vec::new();
     for (member, url) in members.iter_mut().zip(urls) {

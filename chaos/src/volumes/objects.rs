@@ -27,7 +27,7 @@ if [ "$n" = 0 ] || [ "$(tail -n 1 /data/values)" = "$n" ]; then say open "$n"; e
 while n=$((n + 1)) && echo "$n" >> /data/values && sync /data/values; do say wrote "$n"; sleep 0.1; done
 "#;
 
-/// Returns the environment variables that identify the database processes of this run on this node.
+/// Returns the environment variables by which to find the processes of this test run's database pods on `node`.
 pub fn marks(journal: &Path, node: &str) -> [String; 2] {
     [
         format!("JOURNAL={}", journal.display()),
@@ -35,8 +35,8 @@ pub fn marks(journal: &Path, node: &str) -> [String; 2] {
     ]
 }
 
-/// Builds a PersistentVolumeClaim of the given class, or of the cluster's default class. The claim has no name, because it is used in claim
-/// templates, of which only some kinds may have a name.
+/// Builds a PersistentVolumeClaim of the given storage class, or of the cluster's default class. The claim has no name, because it is used
+/// in claim templates, and not every kind of template may have a name.
 fn claim(labels: &Json, class: Option<&str>) -> Json {
     let mut claim = json!({
         "metadata": {"labels": labels},

@@ -1,4 +1,5 @@
-//! The cluster's record of one add-on file, and how a master's copy of the file updates that record. It does no I/O.
+//! The state that the cluster stores for one add-on manifest file, and the rules by which each master's copy of the file updates that
+//! state. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +18,8 @@ pub struct Addon {
     pub file: String,
     /// Each master's copy of the file, by the master's name.
     pub sources: BTreeMap<String, Source>,
-    /// The digest of the manifest that is in effect. `digest` and `manifest` are both empty once the file has been observed to be deleted
-    /// on the last master that had it.
+    /// The digest of the add-on's current manifest. It is empty, as is the field `manifest`, once the last master that had the file has
+    /// seen it being deleted.
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
@@ -45,8 +46,8 @@ pub struct Addon {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Source {
-    /// The id of the master's manifests folder. It tells whether a file that differs was edited in the same folder, or is another copy on a
-    /// new machine that replaces a lost master.
+    /// The id of the master's manifests folder. When the file has changed, the same id means that it was edited. Another id means that a
+    /// new machine, with its own copy of the file, has replaced the master.
     folder: String,
     /// The cluster's id at the time when the master last saw this manifest file in its folder. A restore or reset changes the id.
     cluster_id: u64,
@@ -228,8 +229,8 @@ mod tests {
     use super::*;
     use crate::manifest::Manifest;
 
-    /// Applies one test step, which is a master's letter followed by the state of its file: a digit for a version, `!` for broken, `s` for
-    /// skipped, or `-` for missing. A capital letter gives the master a new folder.
+    /// Makes `addon` observe one master's copy of its manifest file. `step` is the master's letter followed by the file's state: a digit
+    /// for a version, `!` for broken, `s` for skipped, or `-` for missing. A capital letter gives the master a new manifests folder.
     fn observe(addon: &mut Addon, step: &str) {
         let (folder, file) = step.split_at(1);
         let file = match file {

@@ -58,9 +58,8 @@ pub type Entries = BTreeMap<String, Entry>;
 #[derive(Clone)]
 pub struct Folder {
     path: PathBuf,
-    /// The id of this master's manifest folder. If a manifest file differs from the version that was recorded for this master, the id tells
-    /// the two possible causes apart: the file was edited in the same folder, or a new machine with its own folder has replaced a lost
-    /// master.
+    /// A random id of this master's manifests folder. When a file differs from the version that was recorded for this master, an unchanged
+    /// id means that the file was edited. A new id means that a new machine, with its own folder, has replaced the master.
     pub id: String,
     pub files: Entries,
 }

@@ -16,8 +16,8 @@ use crate::objects::FIELD_MANAGER;
 pub const GATEWAY_CRDS: &str = "--gateway-api-crd";
 /// The path of the file with the Gateway API CRDs, relative to a data directory such as `/usr/share`.
 const FILE: &str = "xebec/gateway-api.yaml";
-/// The shared data folders into which Xebec's distribution formats install their files. In order, they belong to the plain archive, to the
-/// deb or rpm package, and to the node archive, which also contains the programs that a node needs.
+/// The `share` folders in which Xebec may have been installed: by the plain archive, by the deb or rpm package, or by the node archive,
+/// which also contains the programs that a node needs.
 const PACKAGE_FOLDERS: [&str; 3] = ["/usr/local/share", "/usr/share", "/opt/xebec/share"];
 /// The URL of the Gateway API release that the bundled Traefik is built for.
 pub(crate) const RELEASE_URL: &str =

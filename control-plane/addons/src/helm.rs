@@ -27,9 +27,10 @@ use crate::Config;
 use chart::Charts;
 
 pub const GROUP: &str = "helm.cattle.io";
-/// The number of HelmCharts that are synced concurrently. It is two, because the hook of one chart may wait for the pod network of another.
+/// The number of HelmCharts that are synced concurrently. It is two, because one chart's Helm hook may wait for the pod network that
+/// another chart installs.
 const WORKERS: usize = 2;
-/// How often each HelmChart is compared with its Secrets and its release.
+/// How often each HelmChart is reconciled again, to detect changes in the Secrets that it refers to and in its Helm release.
 const RESYNC: Duration = Duration::from_secs(30);
 /// How often a master checks whether the `helm` program has been installed, as long as the HelmChart CRDs do not exist.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
@@ -40,7 +41,7 @@ const FIX: &str = "`kubectl describe helmcharts -A` shows each error";
 /// The settings with which a master runs Helm.
 pub struct HelmConfig {
     pub find_program: fn(&str) -> Option<PathBuf>,
-    /// `DATA_DIR/server`, as an absolute path.
+    /// The absolute path of the master's folder `DATA_DIR/server`.
     pub directory: PathBuf,
     /// The admin kubeconfig, as an absolute path.
     pub kubeconfig: PathBuf,

@@ -46,10 +46,10 @@ pub enum ManifestError {
     BeingWritten,
 }
 
-/// The objects of one file.
+/// The parsed objects of one manifest file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// A digest of the objects, which does not depend on the file's formatting or encoding.
+    /// A digest of the manifest's objects, which does not depend on the file's formatting or encoding.
     pub digest: String,
     /// The objects as a gzip-compressed JSON array.
     pub compressed: Bytes,

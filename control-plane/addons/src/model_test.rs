@@ -24,8 +24,8 @@ const SETTLE: Duration = Duration::from_secs(45);
 const FILES: [&str; 4] = ["a.yaml", "b.yml", "c.yaml", "d.json"];
 /// The names of the test's ConfigMaps that may be pruned.
 const PLAIN: [&str; 6] = ["p1", "p2", "p3", "p4", "p5", "p6"];
-/// The names of the test's ConfigMaps that must not be pruned. The first was created by a user, the second was marked by Xebec 0.3, and the
-/// other two own a claim, directly or indirectly.
+/// The names of the test's ConfigMaps that must not be pruned. The first was created by a user. The second has only the annotation that
+/// Xebec 0.3 put on add-on objects. The other two own a PersistentVolumeClaim, directly or indirectly.
 const PROTECTED: [&str; 4] = ["adopted", "marked", "owner", "indirect-owner"];
 const MAPS: &str = "default/configmaps";
 

@@ -113,11 +113,12 @@ impl fmt::Display for ObjectId {
 
 /// An object of a manifest.
 pub struct Object {
-    /// The object's id. It has the namespace as written until [`Api::locate`] has resolved the kind.
+    /// The object's id. Its namespace is the one written in the manifest, until [`Api::locate`] has looked up whether the kind is
+    /// namespaced.
     pub id: ObjectId,
     api_version: String,
     body: Bytes,
-    /// The resourceVersion after the last apply.
+    /// The resourceVersion that the object had after it was last applied.
     applied: Option<String>,
 }
 
@@ -146,8 +147,8 @@ impl Object {
         self.body == other.body
     }
 
-    /// Returns whether this object, whose kind is not served, could be `id`. Only kind and name are compared, because its group may be
-    /// misspelled and its namespace is not known.
+    /// Returns whether this manifest object could be the object `id`. It is for an object whose kind the API server does not serve: its
+    /// group may be misspelled and its namespace is not known, so only the kind and the name are compared.
     pub fn may_be(&self, id: &ObjectId) -> bool {
         (&self.id.kind, &self.id.name) == (&id.kind, &id.name)
     }
@@ -204,7 +205,7 @@ impl Resource {
     }
 }
 
-/// An API client with its discovery data, which is read only once.
+/// A Kubernetes API client that caches discovery data and never refreshes it.
 pub struct Api {
     client: Client,
     discovery: HashMap<String, Result<Value, Status>>,

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use api_machinery::{ObjectExt, Status};
 use serde_json::Value;
 
-/// The fields below which an object of a built-in kind may contain a secret. In a custom resource, all of `spec` is treated that way.
+/// The names of the fields in built-in kinds whose values may contain secrets, and are therefore redacted from error messages. In a custom
+/// resource, all of `spec` is treated that way.
 const CONFIDENTIAL: [&str; 8] = [
     "annotations",
     "args",

@@ -93,8 +93,8 @@ impl Removals {
         }
     }
 
-    /// Returns whether most manifests in the directory of the missing `file` are still in place. That is so if the files there that are
-    /// unchanged since the scan `before` are at least as many as the files there that are in `missed`.
+    /// Returns whether most manifests in the directory of the missing `file` are still in place. It counts that directory's files: those
+    /// that are unchanged since the earlier scan `before` must be at least as many as those in `missed`.
     fn most_files_stayed(&self, file: &str, before: &Entries, missed: &BTreeSet<String>) -> bool {
         let directory = Path::new(file).parent().unwrap_or(Path::new(""));
         let is_there = |name: &str| Path::new(name).starts_with(directory);

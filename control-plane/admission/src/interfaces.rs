@@ -23,8 +23,8 @@ pub struct CompanionWrite {
     pub group: &'static str,
     /// The plural resource name of the object that is written together with the request's own object.
     pub resource: &'static str,
-    /// The desired object, with the resourceVersion at which it was read. If the stored object has changed by then, nothing is written and
-    /// the plugin is called again.
+    /// The new state of an object that an admission plugin writes together with the request's own object. It has the resourceVersion at
+    /// which the plugin read it. If the stored object has changed since then, nothing is written and the plugin is called again.
     pub object: Value,
 }
 
@@ -46,7 +46,7 @@ pub trait Admission: Send + Sync + 'static {
     /// Returns whether the plugin applies to this write. It is called before `admit` and `validate`.
     fn handles(&self, attributes: &Attributes) -> bool;
 
-    /// Returns whether the plugin may read any field of this write's objects. It is called before the objects are available. Unless some
+    /// Returns whether the plugin needs this write's objects with all of their fields. It is called before the objects are available. If no
     /// plugin returns true, `metadata.managedFields` is null, and so are parts of `spec` in deletions and status updates (ADR 0090).
     fn reads_whole_object(&self, _attributes: &Attributes) -> bool {
         false
@@ -69,7 +69,7 @@ pub trait Admission: Send + Sync + 'static {
     }
 }
 
-/// A resource in one of the API groups and versions that serve it, together with the kind of its request bodies in that version.
+/// An API resource in one specific group and version, and the kind that its request bodies have there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceMapping {
     pub group: Text,

@@ -1,5 +1,5 @@
-//! admission: the stage of every write between decoding and storing: the plugin interface, the built-in plugins,
-//! webhooks and policies.
+//! admission: the stage that every write passes after it is decoded and before it is stored. The crate holds the plugin interface, the
+//! built-in plugins, webhooks and policies.
 //!
 //! It reads the watch caches through `api_client::ObjectReader`, and knows neither HTTP serving nor the store.
 //!

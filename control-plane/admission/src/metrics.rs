@@ -43,7 +43,8 @@ static CHECKS: CounterVec<4> = ApiServer.counter(
         "enforcement_action",
     ],
 );
-/// The label names of the metrics for manifest reloads. `apiserver_id_hash` is empty, because API servers have no identity here.
+/// The label names of the metrics for reloads of admission manifests. The label `apiserver_id_hash` is always empty, because Xebec's API
+/// servers have no identity.
 const RELOAD_LABELS: [&str; 3] = ["apiserver_id_hash", "plugin", "status"];
 static RELOADS: CounterVec<3> = ApiServer.counter(
     "apiserver_manifest_admission_config_controller_automatic_reloads_total",
@@ -63,7 +64,8 @@ static MANIFESTS: Removable<Gauge, 3> = Removable::new(
     &[],
 );
 
-/// Counts an attempt to load a plugin's manifests. `hash` is that of the manifests in effect afterwards.
+/// Records in the metrics an attempt to load an admission plugin's manifest files. `hash` identifies the manifests that are in effect after
+/// the attempt.
 pub(crate) fn reloaded(plugin: &str, is_valid: bool, hash: &str) {
     let labels = ["", plugin, if is_valid { "success" } else { "failure" }];
     RELOADS.with(labels).inc();

@@ -1,4 +1,4 @@
-//! The admission plugins in upstream's order, each with one file and one row in the table.
+//! The admission plugins in upstream's order. Each plugin has its own file, and one row in the table `PLUGINS`.
 //!
 //! Plugins read the cluster's state from the watch caches. The quota usage that ResourceQuota computes is committed together with the
 //! admitted object. Plugins know neither HTTP nor the store, and pass the kinds that they do not handle unchanged.
@@ -225,7 +225,7 @@ const PLUGINS: [Row; 38] = [
     |c| resource_quota(c.reader.clone()),
 ];
 
-/// Creates only the ResourceQuota plugin, which counts the objects of `reader`.
+/// Creates the ResourceQuota admission plugin on its own. The plugin computes quota usage from the objects that `reader` provides.
 pub fn resource_quota(reader: Arc<dyn ObjectReader>) -> Arc<dyn Admission> {
     Arc::new(resource_quota::ResourceQuota::new(reader))
 }

@@ -12,7 +12,8 @@ use api_machinery::{EmptyField, ObjectExt};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// The maximum number of warnings that one request collects. The client is shown fewer.
+/// The maximum number of warnings that one request collects. A separate limit on the response's headers lets fewer of them reach the
+/// client.
 const WARNINGS_LIMIT: usize = 1000;
 /// The maximum number of audit annotations that one request collects.
 const ANNOTATIONS_LIMIT: usize = 1000;

@@ -25,7 +25,7 @@ pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
     }
 }
 
-/// A server that serves no resources.
+/// A stub of the API server for tests, in which no resource is served.
 struct NoResources;
 
 #[dyn_async]

@@ -52,7 +52,7 @@ pub struct WebhookServers {
 pub struct WebhookServer {
     config: ClientConfig,
     clients: ClientFactory,
-    /// The connections to this server, or `None` if the `clientConfig` names no server.
+    /// The connection pools for this webhook server, or `None` if the `clientConfig` has neither a URL nor a Service.
     pools: Option<Result<Pools, CaBundleError>>,
     large_responses: Semaphore,
 }

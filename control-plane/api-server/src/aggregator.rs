@@ -73,7 +73,7 @@ pub(crate) struct Aggregator {
     identity: Option<Arc<dyn ResolvesClientCert>>,
     now: ArcSwap<Snapshot>,
     metrics: AggregatorMetrics,
-    /// A counter that is incremented whenever the snapshot or an aggregated server's discovery changes.
+    /// A counter that is incremented whenever the snapshot of the APIServices or an aggregated server's discovery document changes.
     changes: Arc<AtomicU64>,
 }
 
@@ -104,7 +104,7 @@ impl Aggregator {
         snapshot.remote.get(group)?.get(version).cloned()
     }
 
-    /// Whether a path is in a group and version that another server serves.
+    /// Returns whether the URL path belongs to an API group and version that an aggregated server serves.
     pub fn is_remote(&self, path: &str) -> bool {
         let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
         let mut segments = path.strip_prefix("/apis/").unwrap_or_default().split('/');

@@ -42,7 +42,7 @@ pub struct AuditConfig {
     pub max_age_days: u64,
     /// The number of rotated files that are kept. With 0, all are kept.
     pub max_backups: usize,
-    /// Whether old files are compressed with gzip.
+    /// Whether rotated audit log files are compressed with gzip.
     pub compress: bool,
     /// The webhook to which audit events are also sent.
     pub webhook: Option<AuditWebhookConfig>,

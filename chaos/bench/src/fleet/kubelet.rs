@@ -28,7 +28,7 @@ pub struct Kubelets {
     pub running: AtomicUsize,
     /// The number of pods that have ever started.
     pub started: AtomicU32,
-    /// The first error of any task.
+    /// The first error that any task of the simulated kubelets has returned.
     failure: Mutex<Option<anyhow::Error>>,
     pub stop: CancellationToken,
 }
@@ -60,7 +60,7 @@ impl Kubelets {
         });
     }
 
-    /// Returns the first error of any task.
+    /// Fails with the first error that any task of the simulated kubelets has returned, if there is one.
     pub fn check(&self) -> Result<()> {
         self.failure.lock().take().map_or(Ok(()), Err)
     }

@@ -1,4 +1,4 @@
-//! CPU time and memory by the number of pods, as an SVG. Both axes are logarithmic.
+//! Plots CPU time and memory against the number of pods, as an SVG. Both axes are logarithmic.
 
 use std::collections::BTreeSet;
 

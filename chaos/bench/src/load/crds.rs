@@ -1,4 +1,5 @@
-//! The CRDs of a load: those of a folder, or generated ones of the same number and size as the charts of common operators have.
+//! The CRDs that a benchmark installs. They are read from a folder, or generated to match the number and size of the CRDs in common
+//! operators' Helm charts.
 
 use std::path::PathBuf;
 
@@ -19,7 +20,8 @@ const OPTIONAL_BYTES: usize = 4000;
 
 #[derive(Args)]
 pub struct CrdSource {
-    /// A folder of CRDs as YAML, in place of the generated ones. Those that the load needs and the folder lacks are still generated.
+    /// A folder of CRDs in YAML, to install instead of generated CRDs. Any CRD that the benchmark needs and the folder lacks is still
+    /// generated.
     #[arg(long, value_name = "DIR")]
     crds: Option<PathBuf>,
 }

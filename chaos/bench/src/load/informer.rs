@@ -20,7 +20,7 @@ const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMeta
 const METADATA_LIST: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
     application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-/// The form in which an informer asks for objects.
+/// The format in which an informer requests objects: JSON, protobuf, or metadata only.
 #[derive(Clone, Copy)]
 pub enum Format {
     Json,

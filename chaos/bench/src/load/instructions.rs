@@ -21,7 +21,7 @@ pub fn valgrind(folder: &Path) -> Result<Vec<String>> {
     Ok(words.map(str::to_owned).into())
 }
 
-/// Returns the instructions that the process has executed since the first call.
+/// Returns the number of CPU instructions that the process has executed since this function was first called for it.
 pub async fn count(pid: u32) -> Result<u64> {
     let ask = async |words: [&str; 2]| {
         output_async(Command::new("vgdb").arg(format!("--pid={pid}")).args(words)).await

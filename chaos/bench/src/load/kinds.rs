@@ -25,7 +25,7 @@ pub const ALL: [&Kind; 5] = [
     &DATABASE,
     &PROMETHEUS,
 ];
-/// The number of values of the label `shard`.
+/// The number of distinct values of the label `shard`, by which the benchmark divides its objects among informers.
 pub const SHARDS: usize = 4;
 
 /// The kind `Application` of Argo CD.
@@ -140,7 +140,7 @@ impl Kind {
         format!("{}/s{number}", self.collection())
     }
 
-    /// The path to which the operator sends a status.
+    /// Returns the API path to which a simulated operator writes the status of the object `number`.
     pub fn status_path(&self, number: usize) -> String {
         let suffix = if self.has_status_subresource {
             "/status"

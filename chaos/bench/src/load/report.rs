@@ -1,4 +1,4 @@
-//! The results of a load's steps: their table, and the regressions from one server to another.
+//! Prints the resource usage of a benchmark's steps as a table, and finds the steps in which a server uses more than the first server.
 
 use clap::ValueEnum;
 use comfy_table::Table;
@@ -11,9 +11,10 @@ use crate::store::report::{median, row};
 pub enum Role {
     #[default]
     Plain,
-    /// How much controllers do in this step depends on timing, so it is compared only as part of the total.
+    /// A benchmark step in which the controllers' amount of work depends on timing. It is checked for regressions only as part of the total
+    /// of all steps.
     Varying,
-    /// A step in which no client does anything. It is compared only as part of the total.
+    /// A benchmark step in which no client does anything. It is checked for regressions only as part of the total of all steps.
     Idle,
     /// A step that makes `count` writes of one kind. A real day has `daily` writes of that kind.
     Writes { count: usize, daily: usize },
@@ -107,7 +108,7 @@ impl Run {
         self.rounds.push(steps);
     }
 
-    /// Returns each step with the median of each of its results.
+    /// Returns the benchmark's steps, each with the medians of its measurements over all rounds.
     pub fn medians(&self) -> Vec<Step> {
         let medians = self.rounds[0].iter().enumerate().map(|(at, first)| {
             let middle =
@@ -147,7 +148,8 @@ pub fn print(runs: &[Run], costs: &[Cost]) {
     println!("{table}");
 }
 
-/// Returns a line for each cost of a later server that exceeds the first server's by more than the tolerance.
+/// Compares each server with the first one, and returns a line of text for each benchmark step and resource whose usage is higher by more
+/// than the tolerance.
 pub fn regressions(runs: &[Run], costs: &[Cost], tolerance: Tolerance) -> Vec<String> {
     let (first, mut lines) = (runs[0].medians(), Vec::new());
     for run in &runs[1..] {

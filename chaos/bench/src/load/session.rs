@@ -103,7 +103,7 @@ impl Session {
         }
     }
 
-    /// Creates the load's namespace, and waits until it can have pods.
+    /// Creates the benchmark's namespace, and waits until it has the default ServiceAccount, which pods need.
     pub async fn create_namespace(&self) -> Result<()> {
         let namespace = json!({"metadata": {"name": NAMESPACE}});
         self.typed("kubectl", 0)
@@ -152,7 +152,7 @@ impl Session {
     }
 
     /// Calls `work` with each number in `0..count`, starting `per_second` calls per second. Calls overlap only if the server is too slow
-    /// for that rate, and then only if their numbers differ by less than eight.
+    /// for that rate, and at most eight consecutive calls run at a time.
     pub async fn paced(
         &self,
         count: usize,

@@ -14,7 +14,7 @@ const INCREMENTAL_INDEXING: u8 = 0x40;
 const AUTHORITY: u8 = 1;
 const PATH: u8 = 4;
 const CONTENT_TYPE: u8 = 31;
-/// The prefix of a header that is encoded as its index in a table.
+/// The HPACK bit prefix of a header that is sent as an index into the static or dynamic table.
 const INDEXED: u8 = 0x80;
 
 /// The HPACK encoder state of one connection: the headers that it has sent.

@@ -1,4 +1,4 @@
-//! Prints the medians of the rounds as a table that can be pasted into the docs unchanged.
+//! Prints the store benchmark's results, as medians over all rounds, in a table that can be pasted into the docs unchanged.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::load::Sample;
 /// The median results of one benchmark case on one server.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Summary {
-    /// The throughput, per second.
+    /// The throughput, in operations per second.
     pub rate: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,

@@ -24,11 +24,11 @@ pub struct Server {
     pub urls: Vec<String>,
     /// The IDs of the server's processes. The list is empty if the server runs elsewhere, and its CPU time is then unknown.
     pub pids: Vec<u32>,
-    /// The members that were started here.
+    /// The member processes that the benchmark has started on this machine. There are none if the cluster was already running.
     cluster: Loopback,
 }
 
-/// `NAME=URL[,URL…]`: a cluster that runs already.
+/// A cluster that is already running, given on the command line as `NAME=URL[,URL…]`.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub name: String,
@@ -49,7 +49,8 @@ impl std::str::FromStr for Peer {
 }
 
 impl Peer {
-    /// Converts this running cluster to a `Server`. `pids` holds the names and process IDs of all peers, from which it takes its own.
+    /// Converts this already running cluster to a `Server` that the benchmark can measure. `pids` pairs cluster names with process IDs, and
+    /// only those with this cluster's name are used.
     pub fn server(self, pids: &[(String, u32)]) -> Server {
         let mine = pids.iter().filter(|(name, _)| *name == self.name);
         Server {
@@ -114,8 +115,8 @@ impl Start {
 }
 
 impl Server {
-    /// Moves a member with this `role` to the front of the URLs. A write through a follower takes longer, so the first client must use the
-    /// same role on every server.
+    /// Reorders the members' URLs so that a member with this `role` (leader or follower) comes first. A write through a follower takes
+    /// longer, so the first client must connect to the same role in every cluster that is compared.
     pub async fn begin_at(&mut self, role: Role) -> Result<()> {
         for number in 0..self.urls.len() {
             let client = Client::connect(&self.urls[number]).await?;
@@ -152,7 +153,7 @@ impl Server {
         Ok(wires)
     }
 
-    /// Ends the members that were started here.
+    /// Stops the member processes that the benchmark has started on this machine.
     pub async fn stop(self) -> Result<()> {
         self.cluster.stop().await
     }

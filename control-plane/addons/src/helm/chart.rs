@@ -476,8 +476,8 @@ fn other_finalizers(chart: &Value) -> Value {
         .collect()
 }
 
-/// Returns the user that Helm impersonates for a HelmChart. Its name is that of the service account which k3s binds to cluster-admin, so an
-/// imported HelmChart keeps its permissions.
+/// Returns the user that Helm impersonates for a HelmChart. The user has the name of the service account that k3s creates for the HelmChart
+/// and binds to cluster-admin. A HelmChart that was imported from k3s thus keeps its permissions.
 fn user(chart: &Value) -> User {
     let namespace = chart.namespace();
     let mut groups = vec![
@@ -496,7 +496,8 @@ fn setting<'a>(chart: &'a Value, config: &'a Value, field: &str) -> &'a Value {
     config["spec"].get(field).unwrap_or(&chart["spec"][field])
 }
 
-/// Returns the flags for server-side apply. Only Helm 4 has them, and it rejects `--force-conflicts` without server-side apply.
+/// Returns Helm's flags for server-side apply. Only Helm 4 has them. `--force-conflicts` is added only with server-side apply, because Helm
+/// rejects it otherwise.
 fn apply_flags(
     chart: &Value,
     config: &Value,

@@ -24,12 +24,12 @@ const BINDINGS: Kind = (
     "validatingadmissionpolicybindings",
 );
 const POLICY: &str = "xebec-helm-releases";
-/// A CEL expression that tests whether the user may write the Secrets of `kube-system`. Such a user controls that namespace's HelmCharts
-/// anyway.
+/// A CEL expression that tests whether the user counts as an administrator, which is anyone who may write the Secrets of `kube-system`.
+/// Such a user controls that namespace's HelmCharts anyway.
 const IS_ADMINISTRATOR: &str = "authorizer.group('').resource('secrets').namespace('kube-system')\
                                 .check(request.operation.lowerAscii()).allowed()";
-/// How long to wait after writing the admission policy or its binding, so that all masters learn of it and the writes that they had already
-/// admitted finish.
+/// How long to wait after writing the admission policy that protects Helm's release records, or its binding. In that time all masters learn
+/// of the change, and the writes that they had already admitted finish.
 const PROPAGATION: Duration = Duration::from_secs(1);
 
 /// The admission policy binding that lets only administrators write the records in which Helm stores the release of one HelmChart.

@@ -27,7 +27,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Debug, PartialEq)]
 pub enum Source {
     Archive(Vec<u8>),
-    /// A file below `DATA_DIR/server/static`.
+    /// The chart is a file below `DATA_DIR/server/static`.
     Static(String),
     Url(String),
     Repository {

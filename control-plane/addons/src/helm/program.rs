@@ -35,7 +35,7 @@ const INHERITED: [&str; 7] = [
     "SSL_CERT_DIR",
 ];
 
-/// Removes the home directories that a killed master has left; they hold values and credentials.
+/// Removes the temporary home directories of Helm runs, which remain if the master was killed. They hold chart values and credentials.
 pub fn remove_leftovers(config: &HelmConfig) {
     let _ = std::fs::remove_dir_all(config.directory.join(NAME));
 }

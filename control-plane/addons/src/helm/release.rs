@@ -92,7 +92,7 @@ impl Release {
         Ok(newest)
     }
 
-    /// Calls `visit` for each revision whose labels match the selector, in no particular order.
+    /// Calls `visit` for each revision of the Helm release whose labels match the selector, in no particular order.
     pub async fn visit(
         &self,
         api: &Api,
@@ -122,14 +122,16 @@ impl Release {
         Err(ChartError::TooManyRevisions(MAX_REVISIONS))
     }
 
-    /// Whether a revision has succeeded, so that the chart's install hooks have run.
+    /// Returns whether a revision of the Helm release has been deployed since the release was last uninstalled. If so, the chart's install
+    /// hooks have already run.
     pub async fn was_deployed(&self, api: &Api) -> Result<bool, ChartError> {
         let succeeded = self.newest(api, "status in (deployed,superseded)").await?;
         let uninstalled = self.newest(api, "status=uninstalled").await?;
         Ok(succeeded.and_then(|one| one.number()) > uninstalled.and_then(|one| one.number()))
     }
 
-    /// Deletes the failed revisions other than `current`. Unlike an upgrade, `helm install` has no limit on their number.
+    /// Deletes the Helm release's failed revisions other than `current`. They would pile up, because `helm install`, unlike `helm upgrade`,
+    /// does not limit their number.
     pub async fn prune_failed(&self, api: &Api, current: &Revision) -> Result<(), ChartError> {
         let mut older = Vec::new();
         self.visit(api, "status=failed", |revision| {
@@ -226,7 +228,8 @@ impl Revision {
         Ok(())
     }
 
-    /// The objects of the revision's manifest, with their namespaces filled in.
+    /// Returns the objects in the manifest of this revision of a Helm release, each with its id. An id without a namespace gets the
+    /// release's namespace.
     pub fn objects(&self) -> Result<Vec<(ObjectId, Value)>, ChartError> {
         let mut objects = Vec::new();
         for manifest in fields(&self.content()?, "manifest").filter_map(Value::as_str) {
@@ -250,7 +253,8 @@ impl Revision {
             .max())
     }
 
-    /// Returns the revision's existing objects whose deletion may lose data and that the chart itself does not protect.
+    /// Returns the existing objects of this Helm revision whose deletion may lose data. Objects that the chart already protects with
+    /// `helm.sh/resource-policy: keep` are left out.
     pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
         let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
         let mut pruner = Pruner::new(&mut api);

@@ -23,9 +23,9 @@ pub struct ReinvocationContext {
 struct Calls {
     /// The webhooks or policies that were called since the object last changed.
     called: HashSet<String>,
-    /// The webhooks or policies to call again in the second round.
+    /// The webhooks or policies to call again in the reinvocation round of mutating admission.
     again: HashSet<String>,
-    /// The object as it was after the plugin's last call.
+    /// The admitted object as it was when the admission plugin had called its last webhook or policy of the first round.
     output: Option<Value>,
 }
 
@@ -47,8 +47,8 @@ impl ReinvocationContext {
         begins
     }
 
-    /// Records that a plugin is about to call its webhooks or policies. If other plugins have changed the object since this plugin's last
-    /// call, its webhooks or policies that asked for reinvocation are marked to be called again.
+    /// Records that an admission plugin is about to call its webhooks or policies. If other plugins have changed the object since this
+    /// plugin last ran, it marks those of them that asked for reinvocation to be called again.
     pub fn enter(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if self.is_reinvocation && !calls.called.is_empty() && calls.output.as_ref() != object {
@@ -80,7 +80,7 @@ impl ReinvocationContext {
         calls.called.insert(id.to_owned());
     }
 
-    /// Records that `plugin` has finished its calls, and that `object` is the result.
+    /// Records that the admission plugin `plugin` has finished calling its webhooks or policies, and that `object` is the result.
     pub fn leave(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if !self.is_reinvocation && !calls.called.is_empty() {

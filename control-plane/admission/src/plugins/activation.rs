@@ -1,5 +1,5 @@
-//! The CEL activation of a write: the objects in the matched version, the request, the namespace and the authorizer. Variables that no
-//! expression reads are not built.
+//! Builds the variables that CEL expressions see in the admission of a write (their activation): the old and the new object in the API
+//! version that the rule matched, the request, the namespace and the authorizer. Variables that no expression reads are not built.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel/activation.go`.
 
@@ -60,7 +60,7 @@ impl<'w> ActivationSource<'w> {
         &self.object
     }
 
-    /// Replaces the new object that expressions see.
+    /// Replaces the value that CEL expressions see as the variable `object`.
     pub fn set_object(&mut self, object: Value) {
         self.object = Cow::Owned(object);
     }
@@ -154,7 +154,7 @@ fn namespace_object(namespace: &Value) -> Value {
     known
 }
 
-/// Returns the target of the CEL variable `authorizer.requestResource`.
+/// Returns the resource and the object that the write addresses. The CEL variable `authorizer.requestResource` checks permissions on them.
 fn target(write: &Attributes) -> ResourceTarget {
     ResourceTarget {
         group: write.group.clone(),

@@ -12,7 +12,7 @@ use crate::interfaces::{Admission, Attributes, Operation};
 
 const GROUP: &str = "networking.k8s.io";
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
-/// The deprecated annotation that names a class.
+/// The deprecated annotation that names an Ingress's class.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(super) struct DefaultIngressClass {

@@ -10,7 +10,7 @@ use dyn_async::dyn_async;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
-/// The deprecated annotation that names a class.
+/// The deprecated annotation that names a PersistentVolumeClaim's StorageClass.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) struct DefaultStorageClass {

@@ -83,7 +83,8 @@ impl LimitType {
 struct Buckets {
     limit: Limit,
     hasher: RandomState,
-    /// The token buckets, by the hash of their key, which may be long. Each has the time of its last use and the tokens left at that time.
+    /// The token buckets of the Event rate limit. They are keyed by a hash, because the original key may be long. Each bucket holds the
+    /// time of its last use and the tokens left at that time.
     buckets: HashMap<u64, (Instant, f64)>,
 }
 

@@ -1,4 +1,4 @@
-//! ImagePolicyWebhook: a webhook decides by an ImageReview which images pods may have.
+//! ImagePolicyWebhook: sends a pod's images to a webhook in an ImageReview, and lets the webhook decide whether the pod may use them.
 //!
 //! Upstream: `plugin/pkg/admission/imagepolicy`.
 

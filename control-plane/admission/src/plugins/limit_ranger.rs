@@ -249,7 +249,7 @@ fn check_claim(limit: &Value, claim: &Value, old: Option<&Value>) -> Vec<String>
 
 type Check = fn(&str, &str, Quantity, &ResourceList, &ResourceList) -> Option<String>;
 
-/// Returns a limit's `min`, `max` and `maxLimitRequestRatio`, each with the function that checks it.
+/// Returns the `min`, `max` and `maxLimitRequestRatio` of one item of a LimitRange, each with the function that checks it.
 fn bounds(limit: &Value) -> [(ResourceList, Check); 3] {
     let of = |field: &str| quantities(limit.get(field));
     [

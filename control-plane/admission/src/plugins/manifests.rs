@@ -27,7 +27,7 @@ const WEBHOOK_CONFIGURATION: &str = "WebhookAdmissionConfiguration";
 /// An admission plugin that can load webhooks or policies from static manifest files.
 pub(super) struct Plugin {
     pub name: &'static str,
-    /// The kind of the plugin's configuration.
+    /// The `kind` of the plugin's configuration document in an AdmissionConfiguration.
     configuration: &'static str,
     /// The kinds that the plugin's manifest files may contain.
     kinds: &'static [&'static str],
@@ -82,7 +82,7 @@ struct Configuration {
     kube_config_file: String,
 }
 
-/// The valid and defaulted objects of a directory, sorted by name.
+/// The objects from a directory of static admission manifests, validated, defaulted and sorted by name.
 type Objects = Vec<Arc<Value>>;
 
 /// The webhooks or policies that one admission plugin loads from the files in its `staticManifestsDir`.
@@ -125,7 +125,7 @@ impl Manifests {
         self.objects.hash()
     }
 
-    /// Reloads the directory when it changes. Never returns.
+    /// Reloads the static admission manifests whenever their directory changes. Never returns.
     pub async fn maintain(&self, health: &Health) {
         let report = |is_valid| metrics::reloaded(self.plugin.name, is_valid, &self.hash());
         report(true);
@@ -137,7 +137,7 @@ impl Manifests {
 /// Compiled webhooks or policies, in the order in which they run.
 pub(super) type Compiled<T> = Arc<[Arc<T>]>;
 
-/// The compiled form of a plugin's manifests.
+/// The webhooks or policies from an admission plugin's static manifest files, with a cache of their compiled form.
 pub(super) struct StaticHooks<T> {
     manifests: Option<Manifests>,
     /// The last compilation result, with the objects that it was compiled from.

@@ -59,7 +59,8 @@ impl MatchResources {
         }
     }
 
-    /// Returns whether the write could match, without looking at its object.
+    /// Returns whether the write could match the rules of this webhook or policy, considering only its operation, resource and scope, and
+    /// not its object.
     pub fn may_match(&self, write: &Attributes) -> bool {
         let rules = self.rules.as_ref();
         rules.is_none_or(|rules| rules.iter().any(|rule| rule.covers_request(write)))
@@ -88,8 +89,8 @@ impl MatchResources {
         Ok(is_match.then_some(mapping))
     }
 
-    /// Returns the resource and version under which one of `rules` matches the write: that of the request itself, or else an equivalent
-    /// one. Returns `None` if no rule matches.
+    /// Returns the resource and version under which one of `rules` matches the write. It first tries those of the request, and then
+    /// equivalent ones if the `matchPolicy` allows them. Returns `None` if no rule matches.
     fn find(
         &self,
         rules: &[Rule],

@@ -1,4 +1,4 @@
-//! Which plugins run, and their AdmissionConfiguration.
+//! The options that decide which admission plugins run, and the AdmissionConfiguration that configures them.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/options/admission.go`.
 
@@ -34,8 +34,8 @@ pub(super) const OFF_BY_DEFAULT: [&str; 9] = [
     "PodTolerationRestriction",
 ];
 
-/// The admission plugins that are enabled by default and can be disabled. The other admission steps that run by default are not plugins in
-/// Kubernetes, and cannot be disabled.
+/// The admission plugins that are enabled by default and can be disabled. Xebec's other default admission steps cannot be disabled, because
+/// they are not plugins in Kubernetes.
 pub(super) const ON_BY_DEFAULT: [&str; 24] = [
     "CertificateApproval",
     "CertificateSigning",
@@ -63,7 +63,7 @@ pub(super) const ON_BY_DEFAULT: [&str; 24] = [
     "ValidatingAdmissionWebhook",
 ];
 
-/// The Kubernetes admission plugins that would have no effect in addition to the default plugins.
+/// The Kubernetes admission plugins that would add nothing to what the default plugins already do.
 const REDUNDANT: [&str; 2] = ["AlwaysAdmit", "NamespaceExists"];
 /// The Kubernetes admission plugins that Xebec does not implement. Flags may still name them as disabled.
 const ABSENT: [&str; 5] = [
@@ -104,8 +104,9 @@ pub struct AdmissionOptions {
     manifests: BTreeMap<&'static str, Manifests>,
 }
 
-/// Formats the admission options as the text that masters compare with each other, even if they run different versions of Xebec. The text
-/// leaves out the webhooks and policies from static manifest files, because those change while a master runs.
+/// Formats the admission options as text, which masters compare to check that they have the same options. They do so even if they run
+/// different versions of Xebec. The text leaves out the webhooks and policies from static manifest files, because those change while a
+/// master runs.
 impl fmt::Debug for AdmissionOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AdmissionOptions")

@@ -1,7 +1,7 @@
-//! Requires that a user who names a policy's parameters is allowed to read them, because the policy reads them for every request that it
-//! checks and may reveal them in its messages.
+//! Requires that a user who sets the parameters of an admission policy is allowed to read those parameter objects. The policy reads them
+//! for every request that it checks, and may reveal them in its messages.
 //!
-//! Upstream checks this in the storage of the four kinds; here it is an additional admission plugin.
+//! Upstream checks this in the REST storage of policies and bindings; here it is an additional admission plugin.
 //!
 //! Upstream: `pkg/registry/admissionregistration/validatingadmissionpolicy/authz.go`.
 

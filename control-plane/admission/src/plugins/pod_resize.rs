@@ -61,7 +61,7 @@ impl Admission for PodResizeValidator {
     }
 }
 
-/// Converts a quantity to the unit in which an error message shows it.
+/// A function that converts a quantity to the unit in which an error message shows it: millicores for CPU, and bytes for memory.
 type Unit = fn(Quantity) -> i64;
 
 /// Returns an error message if the pod requests more CPU or memory than its node's allocatable resources.

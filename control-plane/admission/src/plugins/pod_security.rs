@@ -1,7 +1,8 @@
-//! PodSecurity: the Pod Security Standards, as the labels `pod-security.kubernetes.io/*` of a namespace ask for them.
+//! PodSecurity: applies the Pod Security Standards that a namespace's labels `pod-security.kubernetes.io/*` select.
 //!
-//! `enforce` refuses pods; `warn` (the same level unless set) warns the user, also about the templates of workloads.
-//! `audit` annotates the audit log. Without labels the configuration's defaults apply, and without those everything is allowed.
+//! The mode `enforce` rejects pods that violate its level. The mode `warn` warns the user, also about the pod templates of workloads;
+//! unless it is set, it has the level of `enforce`. The mode `audit` annotates the audit log. Without labels the configuration's defaults
+//! apply, and without those everything is allowed.
 //!
 //! Upstream: `staging/src/k8s.io/pod-security-admission/admission`.
 
@@ -166,7 +167,8 @@ impl PodSecurity {
     }
 }
 
-/// Returns the pod or pod template of a write, or `None` if no field that the checks read can have changed.
+/// Returns the pod or pod template in the written object. Returns `None` if it has none, or if no field that the Pod Security checks read
+/// can have changed.
 fn pod_of(attributes: &Attributes) -> Option<&Value> {
     let path = template_of(attributes)?;
     let pod = attributes.object.as_ref()?.field(path)?;

@@ -1,5 +1,5 @@
-//! ServiceAccount: every pod acts as a service account, and gets its token, the cluster's CA and its namespace in a
-//! volume of its own.
+//! ServiceAccount: gives every pod a service account, and mounts a volume with the account's token, the cluster's CA certificate and the
+//! pod's namespace.
 //!
 //! Upstream: `plugin/pkg/admission/serviceaccount`.
 

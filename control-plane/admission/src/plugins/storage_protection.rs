@@ -8,7 +8,7 @@ use dyn_async::dyn_async;
 use super::push;
 use crate::interfaces::{Admission, Attributes, Operation};
 
-/// The group and resource of each protected kind, and the finalizer that its objects get.
+/// The group and resource of each kind that is protected from deletion while it is in use, and the finalizer that its objects get.
 const PROTECTED: [(&str, &str, &str); 3] = [
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),

@@ -63,7 +63,8 @@ impl VersionedAttributes {
         Ok(Self::new(mapping, converted))
     }
 
-    /// Returns the new object in this version. `write` must be the write from which these attributes were built.
+    /// Returns the write's new object, in the API version of these attributes. `write` must be the write from which these attributes were
+    /// built.
     pub fn object<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
         match &self.converted {
             Some(converted) => converted.object.as_ref(),
@@ -131,7 +132,7 @@ impl VersionedAttributesCache {
         Ok(versioned)
     }
 
-    /// Clears the cache. Call it when the write's object has changed.
+    /// Discards the cached conversions of the write's objects to other API versions. Call it when the write's object has changed.
     pub fn forget(&mut self) {
         self.0.clear();
     }

@@ -31,7 +31,7 @@ pub(super) struct Hop {
     pub location: Location,
     /// The request's path, including the query.
     pub path: String,
-    /// Whether the request is a POST with the review. Otherwise it is a GET without it.
+    /// Whether the request to the webhook is a POST that carries the review. Otherwise a redirect has turned it into a GET without a body.
     pub is_post: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Reads a webhook's HTTP response. Errors have the texts of upstream's client.
+//! Reads a webhook's HTTP response. Its error messages are the same as those of upstream's webhook client.
 
 use api_machinery::go_quote;
 use bytes::{Bytes, BytesMut};

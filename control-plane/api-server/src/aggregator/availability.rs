@@ -35,10 +35,11 @@ const PAUSE: Duration = Duration::from_millis(200);
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of each additional attempt of an availability check. These attempts start in parallel if the first one is slow.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of further attempts of an availability check. Each may reach a different pod of the Service.
+/// The number of additional requests that an APIService's availability check sends if the first one fails or is slow. Each may reach a
+/// different pod of the Service.
 const FURTHER_ATTEMPTS: usize = 4;
 
-/// The reason of the `Available` condition when the server does not respond.
+/// The `reason` in an APIService's `Available` condition when its aggregated server does not respond.
 const FAILED_DISCOVERY_CHECK: &str = "FailedDiscoveryCheck";
 
 /// Checks the servers behind APIServices.

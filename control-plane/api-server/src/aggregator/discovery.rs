@@ -1,6 +1,5 @@
-//! Adds the APIs of aggregated servers to this server's own discovery documents. This applies to both the legacy and the aggregated
-//! discovery format. Each format is a list of API groups with their versions, and they differ in the details that they give for a group or
-//! version.
+//! Adds the APIs of aggregated API servers to this server's own discovery documents, in both the legacy and the aggregated discovery
+//! format. Both formats list API groups with their versions, and differ only in the details that they give about each.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apiserver/handler_discovery.go`.
 
@@ -27,8 +26,8 @@ impl Aggregator {
         }
     }
 
-    /// Returns the `APIGroup` for `/apis/GROUP` with the versions of aggregated servers added, or `None` if no server serves the group.
-    /// `own` is this server's document.
+    /// Builds the `APIGroup` document for `/apis/GROUP`, by adding the versions of aggregated servers to this server's document `own`.
+    /// Returns `None` if no server serves the group.
     pub fn with_versions(&self, group: &str, own: Option<Value>) -> Option<Value> {
         let snapshot = self.now.load();
         let Some(versions) = snapshot.remote.get(group) else {
@@ -135,7 +134,7 @@ impl Snapshot {
     }
 
     /// Returns whether the API group `name` sorts before `other`, by priority and then by name. Returns `false` if either group has no
-    /// APIService. That is the case for the API group of the APIServices themselves, so no group sorts before it.
+    /// APIService. The group `apiregistration.k8s.io` has none, so no group sorts before it.
     pub(super) fn comes_before(&self, name: &str, other: &str) -> bool {
         let key = |name: &str| {
             let versions = self.priorities.get(name)?.values();

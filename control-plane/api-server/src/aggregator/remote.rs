@@ -24,7 +24,7 @@ use super::{Aggregator, Priority, identity, openapi, resources, unavailable};
 use crate::endpoints::body::RequestBody;
 use crate::proxy::{Outgoing, outgoing_body};
 
-/// How long another server may take to serve discovery.
+/// The timeout of a discovery request to an aggregated API server.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of an aggregated server's discovery or OpenAPI document, in bytes.
 const DOCUMENT_BYTES_LIMIT: usize = 16 << 20;
@@ -60,7 +60,7 @@ pub(super) struct Transport {
     pub watches: Client<Connector, Outgoing>,
     /// The connector for requests that upgrade their connection from HTTP to another protocol.
     pub single: Connector,
-    /// The authority by which requests address the aggregated server.
+    /// The authority (host and port) in the URLs of requests to the aggregated server.
     pub authority: String,
 }
 
@@ -69,11 +69,11 @@ pub(super) struct Transport {
 pub(super) struct Discovered {
     /// The version's resources, in the format of aggregated discovery.
     pub resources: Vec<Value>,
-    /// Whether the server responded to the last discovery request.
+    /// Whether the aggregated server responded to the last discovery request.
     pub is_current: bool,
     /// The URL of the server's OpenAPI v3 document, including its hash.
     pub openapi_v3: Option<String>,
-    /// The server's part of the OpenAPI v2 document.
+    /// The paths and definitions that the aggregated API server adds to the OpenAPI v2 document.
     pub openapi_v2: OpenApiParts,
 }
 

@@ -30,7 +30,7 @@ fn thing(name: &str) -> Value {
     json!({"apiVersion": "things.io/v1", "kind": "Thing", "metadata": metadata})
 }
 
-/// Handles a request as the test's aggregated server. An unknown path echoes the requesting user.
+/// Handles a request as the test's mock of an aggregated API server. For an unknown path, it responds with the requesting user.
 async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let whole = |value: Value| Full::new(Bytes::from(value.to_string())).boxed();
     let path = request.uri().path().to_owned();

@@ -20,13 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 use super::webhook::WebhookBackend;
 use super::{AuditConfig, AuditError, ERRORS, EVENTS};
 
-/// The maximum number of lines that wait to be written, as in upstream's batch mode.
+/// The maximum number of audit log lines that wait to be written, as in upstream's batch mode.
 const QUEUE_LIMIT: usize = 10_000;
-/// The maximum total size of the lines that wait to be written. One line may hold a whole list.
+/// The maximum total size of the audit log lines that wait to be written. One line may hold a whole list response.
 const QUEUE_BYTES_LIMIT: usize = 64 << 20;
 /// The number of bytes of audit lines that are written to the file in one batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// How long lines are batched after a write, because waking the thread for each line costs more than writing it.
+/// How long the audit log's writer thread collects lines after each write to the file, because waking the thread for each line costs more
+/// than writing it.
 const BATCH_WAIT: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -40,7 +41,7 @@ enum Message {
 #[derive(Clone)]
 pub(super) struct Log {
     queue: mpsc::Sender<Message>,
-    /// The total size of the lines in the queue.
+    /// The total size in bytes of the audit log lines that wait to be written.
     bytes: Arc<AtomicUsize>,
     pub(super) webhook: Option<Arc<WebhookBackend>>,
 }
@@ -72,7 +73,7 @@ impl Log {
         ))
     }
 
-    /// Queues a line, which must include its line feed.
+    /// Queues a line for the audit log. The line must end with its line feed.
     pub(super) fn write(&self, line: Vec<u8>) {
         EVENTS.with([]).inc();
         if let Some(webhook) = &self.webhook {
@@ -108,8 +109,8 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Starts the writer thread at once. The future ends, or panics, when the thread does. Dropping it leaves the thread
-    /// running until every [`Log`] is dropped, so that a shutdown can flush.
+    /// Starts the audit log's writer thread at once, and returns a future that ends or panics when the thread does. Dropping the future
+    /// leaves the thread running until every [`Log`] is dropped, so that a shutdown can flush the log.
     pub fn spawn(self) -> impl Future<Output = ()> {
         let (ended, outcome) = oneshot::channel();
         let thread = std::thread::Builder::new().name("audit".into());

@@ -172,7 +172,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Returns the paths of the policy's unknown fields. As upstream, they are not an error.
+    /// Returns the paths of the audit policy's unknown fields. As in upstream, such fields are not an error.
     pub(super) fn unknown_fields(&self) -> Vec<String> {
         let mut paths = Vec::from_iter(
             self.unknown

@@ -26,7 +26,7 @@ use super::policy::{Level, RequestAuditConfig, Stage};
 use crate::endpoints::Response;
 use crate::endpoints::body::ResponseBody;
 
-/// Bytes of a User-Agent that are kept.
+/// The maximum number of bytes of a User-Agent header that an audit event records.
 const USER_AGENT_LIMIT: usize = 1024;
 /// The maximum size of a streamed response (a list) that an audit line includes. It is the default of upstream's
 /// `--audit-log-truncate-max-event-size`.
@@ -151,7 +151,7 @@ impl Record {
         }
     }
 
-    /// Returns whether the policy also requires the response body.
+    /// Returns whether the audit policy requires the response body to be recorded.
     pub fn wants_response(&self) -> bool {
         self.audit_config.level == Level::RequestResponse
     }
@@ -222,8 +222,8 @@ impl Record {
         }
     }
 
-    /// Fills in the parts of the object reference that the URL does not give (the name of a new object, its uid), unless they are already
-    /// known.
+    /// Fills in the empty fields of the audit event's `objectRef`. These are the fields that the request's URL does not give, such as the
+    /// uid, or the name of a new object.
     fn complete_reference(&mut self, [name, uid, version]: [String; 3]) {
         let Some(object) = &mut self.object else {
             return;
@@ -307,7 +307,8 @@ impl Drop for Record {
     }
 }
 
-/// Converts a response body from protobuf to JSON if needed. Of a protobuf body, only the metadata is decoded unless `whole` is set.
+/// Returns a response body as JSON for the audit log. A protobuf body is converted: completely if `whole` is set, and otherwise only its
+/// metadata.
 fn as_json(body: &Bytes, whole: bool) -> Bytes {
     if !is_protobuf(body) {
         return body.clone();

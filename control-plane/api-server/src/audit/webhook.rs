@@ -19,7 +19,7 @@ use webhook_client::{CallError, Webhook};
 use super::ERRORS;
 
 const BUFFER_BYTES_LIMIT: usize = 64 << 20;
-/// The size limit of a batch. The event that exceeds it is the last one in the batch.
+/// The size limit of a batch of audit events that is sent to the webhook. The event that exceeds the limit is the last one in its batch.
 const BATCH_BYTES: usize = 4 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ pub struct AuditWebhookConfig {
     pub buffer_size: usize,
     pub max_batch_size: usize,
     pub max_batch_wait: Duration,
-    /// The delay before a failed batch is retried.
+    /// The delay before a batch of audit events that could not be sent is retried.
     pub backoff: Duration,
 }
 

@@ -162,7 +162,7 @@ fn everything(core: &Core) -> Watch {
 /// The result of processing a batch of CRD changes.
 struct Synced {
     crds: Crds,
-    /// The CRD definitions that are no longer in effect.
+    /// The previous definitions of the CRDs that were changed or deleted, which are no longer in effect.
     ended: Vec<Arc<CrdInfo>>,
     decisions: Vec<StatusUpdate>,
 }

@@ -32,7 +32,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long startup waits for the first writes of the default flow control objects and their status. A webhook or a full disk may block
 /// these writes, but must not block the server's start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of changes that are processed in one batch.
+/// The maximum number of changes to FlowSchemas and priority levels that are processed in one batch.
 const BATCH_LIMIT: usize = 1024;
 
 #[derive(Clone)]

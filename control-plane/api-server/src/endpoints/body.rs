@@ -23,9 +23,9 @@ pub(crate) use request::{BODY_BYTES_LIMIT, RequestBody};
 /// How long a client may take to read one chunk of a response, typically some tens of kilobytes, before the response is aborted.
 pub(crate) const UNREAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The maximum size of another server's response that an in-process caller reads.
+/// The maximum size of a response that an in-process caller reads, if that response is proxied from another server.
 const FOREIGN_BYTES_LIMIT: usize = 256 << 20;
-/// How long another server may send nothing while an in-process caller reads its response.
+/// The idle timeout while an in-process caller reads a response that is proxied from another server.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the error for a response that is aborted because its client does not read.

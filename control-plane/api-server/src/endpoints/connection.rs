@@ -29,7 +29,7 @@ impl ConnectionGuard {
         }))
     }
 
-    /// Keeps the guard `open` with the connection, so that the connection counts as a long-running request in the metrics from now on.
+    /// Counts this connection in the metric of long-running requests until it is closed, by holding the gauge's guard `open`.
     pub fn count(&self, open: GaugeGuard<Arc<Gauge>>) {
         let _ = self.0.counted.set(open);
     }

@@ -141,7 +141,8 @@ pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<Str
     complete_or(resource, value, |error| malformed(resource, error))
 }
 
-/// Checks and defaults the result of a server-side apply, like [`complete`], except that a custom resource keeps its nulls.
+/// Validates the result of a server-side apply against its type and applies defaults, like [`complete`]. The difference is that null values
+/// in a custom resource are kept.
 pub(crate) fn complete_applied(
     resource: &Resource,
     value: &mut Value,
@@ -248,8 +249,8 @@ fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> R
     Ok(())
 }
 
-/// Checks an object of `resource` like [`check_kind`], except that a custom resource's wrong `kind` or `apiVersion` is left for validation
-/// to report.
+/// Checks the `apiVersion` and `kind` of an object of `resource`, like [`check_kind`]. If a custom resource has wrong values there, they
+/// are left for validation to report.
 pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Result<(), Status> {
     if resource.kind.is_custom() && !value.kind().is_empty() && !value.api_version().is_empty() {
         return Ok(());
@@ -261,7 +262,8 @@ pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Res
     check_kind(value, &expected)
 }
 
-/// Ensures that the object has an `apiVersion` and a `kind`, and that they match the URL.
+/// Fills in the object's `apiVersion` and `kind` if they are missing, and checks that they are the `expected` ones, which follow from the
+/// request's URL.
 pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
     let Some(map) = value.as_object_mut() else {
         let why = misstated(value).unwrap_or_default();
@@ -332,7 +334,8 @@ fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
     }
 }
 
-/// Returns the source file and line at which upstream registers the kinds of a Go package. Upstream's error messages quote that location.
+/// Returns the source file and line at which upstream creates the `runtime.Scheme` for the kinds of the Go package `package`. Upstream's
+/// error messages quote that location, so Xebec's do too.
 fn scheme(package: &str) -> &'static str {
     match package {
         "apiextensions" => "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:55",

@@ -25,8 +25,8 @@ use costs::Costs;
 /// The number of CPU-heavy requests that may run at once, per processor. It is more than one because some of them wait for the store. The
 /// limit bounds their total memory use.
 const RUNNING_PER_PROCESSOR: usize = 2;
-/// The maximum number of CPU-heavy requests that may wait for a webhook at the same time, while they hold their objects in memory. The
-/// requests that API Priority and Fairness assigns to one flow may use at most half of this limit.
+/// The maximum number of CPU-heavy requests that may wait for a webhook at the same time, while they hold their objects in memory. One flow
+/// of API Priority and Fairness may use at most half of this limit.
 const RELEASED_LIMIT: usize = 64;
 /// The `nice` value of the heavy work threads: high enough that small requests go first, and low enough that a lock held by such a thread
 /// is released soon.
@@ -106,8 +106,8 @@ impl HeavyWork {
         self.seats.waiting()
     }
 
-    /// Wraps a stream so that its chunks are produced on the pool, one ahead of the reader. The stream is aborted if the reader stops
-    /// reading.
+    /// Wraps a stream so that its chunks are produced on the thread pool for CPU-heavy work, one chunk ahead of the reader. The stream is
+    /// aborted if the reader stops reading.
     pub fn stream(
         &self,
         mut source: impl Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static,

@@ -23,11 +23,11 @@ pub(crate) enum Format {
 pub(crate) enum Shape {
     #[default]
     Object,
-    /// A `Table` of this version of `meta.k8s.io`.
+    /// The response is a `Table`, in the given version of `meta.k8s.io`.
     Table(&'static str),
-    /// A `PartialObjectMetadata`, or a list of them, of this version of `meta.k8s.io`.
+    /// The response is a `PartialObjectMetadata`, or a list of them, in the given version of `meta.k8s.io`.
     Metadata(&'static str),
-    /// An aggregated discovery document, in the given API version.
+    /// The response is an aggregated discovery document, in the given API version.
     Discovery(&'static str),
 }
 

@@ -24,11 +24,11 @@ pub struct Origin {
 /// create it.
 #[derive(Clone, Debug, Default)]
 pub struct Undo {
-    /// The revision of the change that is undone.
+    /// The store revision of the change that this write undoes.
     pub change: Revision,
     /// Whether the write is a dry run, as with `dryRun=All`.
     pub is_dry_run: bool,
-    /// Whether the object's `managedFields` are stored exactly as they are sent.
+    /// Whether the write that undoes a change stores the object's `managedFields` exactly as they are sent, instead of updating them.
     pub keeps_managers: bool,
     /// The uid to give to an object that an undo recreates, instead of a newly generated uid.
     pub uid: Option<String>,

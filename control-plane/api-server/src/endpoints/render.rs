@@ -101,7 +101,7 @@ fn written(
     Ok(Response::new(status, serializer.content_type(), body))
 }
 
-/// A `Status` as the whole response.
+/// Renders a `Status` as a response, with the status's HTTP code and `Retry-After` header.
 pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = rejection(code, format, is_pretty, status.to_json());
@@ -229,8 +229,8 @@ fn metadata_only(mut object: Value, version: &str) -> Value {
     partial
 }
 
-/// Returns the success `status` with the resourceVersion of `written`, the object that was written or deleted. A client can then wait until
-/// its own cache has reached that version. Before Kubernetes 1.37, the status is returned unchanged.
+/// Adds the resourceVersion of `written`, the object that was written or deleted, to the success `status`. A client can then wait until its
+/// own cache has reached that version. Before Kubernetes 1.37, the status is returned unchanged.
 pub(crate) fn with_version_of(written: &[u8], mut status: Value) -> Value {
     if api_machinery::versions::since(features::KubernetesVersion::V1_37)
         && let Some(version) = api_machinery::scan::metadata_text(written, "resourceVersion")

@@ -15,7 +15,7 @@ use crate::endpoints::negotiation::Shape;
 use crate::registry::Resource;
 use crate::registry::types::Types;
 
-/// The columns in which a Table shows objects.
+/// The columns of the Table response for a resource, which `kubectl get` prints.
 #[derive(Clone)]
 pub(crate) enum Columns {
     BuiltIn(&'static ColumnSet),

@@ -17,9 +17,10 @@ use net_util::relay;
 use crate::endpoints::body::{ByteStream, ResponseBody, UNREAD_TIMEOUT};
 use crate::endpoints::{Context, Response};
 
-/// The maximum size of a message from the client, whose content is discarded.
+/// The maximum size of a WebSocket message from the client. The server discards the content of such messages.
 const RECEIVED_BYTES_LIMIT: usize = 64 << 10;
-/// The WebSocket subprotocol for raw bytes. Without a subprotocol, bytes are also sent unchanged.
+/// The WebSocket subprotocol in which a stream's bytes are sent unchanged. They are also sent that way if the client asks for no
+/// subprotocol.
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 

@@ -49,7 +49,7 @@ pub(crate) struct Core {
     pub event_leases: EventLeases,
     pub unchanged_applies: UnchangedApplies,
     pub audit: Option<Auditor>,
-    /// The encrypting store, if Secrets are encrypted at rest. It is the same store as `store`.
+    /// The store as an `EncryptedStore`, if Secrets are encrypted at rest. The field `store` then refers to the same store.
     pub encryption: Option<EncryptedStore>,
     /// The TLS configuration for connections to nodes' agents.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,

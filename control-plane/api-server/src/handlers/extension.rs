@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::endpoints::origin::{Origin, Undo};
 use crate::storage::store::{Op, Store};
 
-/// A request to a kind that is evaluated and not stored, or to a subresource that handles creates (`serviceaccounts/token`).
+/// A create request that is answered without storing anything, such as a TokenReview or a request to `serviceaccounts/token`.
 #[derive(Debug)]
 pub struct VirtualRequest<'a> {
     pub user: &'a UserInfo,
@@ -85,7 +85,7 @@ pub trait Host: Send + Sync + 'static {
     /// which [`Self::find_kind`] searches them.
     fn kinds(&self) -> Vec<Arc<Kind>>;
 
-    /// The number of a resource's objects.
+    /// Returns the number of objects of the resource.
     fn count(&self, group: &str, plural: &str) -> usize;
 
     /// Returns whether the user who made the request `caller` would also be authorized for the request that `info` describes.
@@ -110,7 +110,7 @@ pub trait Host: Send + Sync + 'static {
 /// and by `nonResourceURLs` elsewhere.
 #[dyn_async]
 pub trait Extension: Send + Sync + 'static {
-    /// Returns the path that the extension serves, including everything below it.
+    /// Returns the URL path that the extension serves. The extension also serves every path below it.
     fn path(&self) -> &'static str;
 
     /// Starts the extension, and gives it the `Host`, through which it can use parts of the API server. It is called once, before the

@@ -1,4 +1,5 @@
-//! The handlers of non-resource paths: health, version, metrics, discovery and OpenAPI. Each has one row in a table.
+//! The handlers of non-resource paths: health, version, metrics, discovery and OpenAPI. This module's routing table maps each path to its
+//! handler.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/routes`.
 
@@ -25,7 +26,7 @@ use crate::endpoints::{Context, JSON, Response};
 use crate::handlers::Core;
 use crate::handlers::extension::{Extension, ExtensionRequest};
 
-/// How long discovery waits to learn of CRDs that other servers have stored.
+/// How long a discovery request waits for this server's caches to show the CRDs that other API servers have stored.
 const DISCOVERY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Handler = fn(&Core, &Context, &str) -> Result<Response, Status>;

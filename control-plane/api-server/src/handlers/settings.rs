@@ -1,4 +1,4 @@
-//! The part of the configuration that handlers read.
+//! The settings of the API server that its request handlers read.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use flow_control::InflightLimits;
 use parking_lot::RwLock;
 
-/// Facts about this server that handlers report.
+/// The settings of this API server that request handlers apply or report, such as its limits, Service ranges and version.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The limits on concurrent requests.
@@ -17,20 +17,20 @@ pub struct Settings {
     pub request_timeout: Duration,
     /// The address at which clients reach this API server. The discovery document at `/api` reports it.
     pub advertise_address: SocketAddr,
-    /// The Service range of the primary IP family, as network and prefix length.
+    /// The Service CIDR of the primary IP family, as its network address and prefix length.
     pub service_cidr: (IpAddr, u8),
-    /// The Service range of the secondary IP family and the node port range. Both may change while the server runs.
+    /// The Service CIDR of the secondary IP family, and the range of node ports. Both may change while the server runs.
     pub service_ranges: SharedServiceRanges,
     /// The value of the `gitVersion` field in the response of `/version`.
     pub version: String,
-    /// `gitCommit` of `/version`.
+    /// The value of the `gitCommit` field in the response of `/version`.
     pub commit: String,
 }
 
-/// [`ServiceRanges`] that the code which started the server can replace at runtime.
+/// A shared handle to the [`ServiceRanges`]. The code that started the server uses it to replace them at runtime.
 pub type SharedServiceRanges = Arc<RwLock<ServiceRanges>>;
 
-/// The ranges for Services that a running cluster can change.
+/// The Service address and port ranges that can be changed while the cluster runs.
 #[derive(Clone, Debug)]
 pub struct ServiceRanges {
     /// The Service range of the secondary IP family, in a dual-stack cluster.

@@ -51,7 +51,7 @@ const TABLE: &[(&str, &str, Handler)] = &[
     ("nodes", "proxy", handler!(network_proxy::node)),
 ];
 
-/// Subresources that are streams.
+/// The subresources that respond with a stream instead of an API object.
 const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
 
 /// Returns whether the subresource responds with a stream instead of an API object, so that content negotiation does not apply.

@@ -25,8 +25,8 @@ fn allows_text(resource: &Resource) -> bool {
     }
 }
 
-/// Returns whether every entry of the `managedFields` JSON `list` has the request's API version. Custom resources often have entries of
-/// older versions, which cannot be edited as text.
+/// Returns whether every entry of `list`, the JSON of an object's `managedFields`, has the request's API version. Otherwise the list cannot
+/// be updated without parsing it. Custom resources often have entries of older versions.
 fn has_one_version(resource: &Resource, list: &[u8]) -> bool {
     scan::items(list).all(|entry| {
         let version = scan::find(entry, &["apiVersion"]).and_then(scan::text);
@@ -111,9 +111,8 @@ impl<'a> Unparsed<'a> {
         ))
     }
 
-    /// Computes the `managedFields` of a new object directly as JSON text, with the same result as
-    /// [`created`](super::field_manager::created). Returns `None` if the text form cannot be used for this object. The caller must then
-    /// call that other function instead.
+    /// Computes the `managedFields` of a new object like [`created`](super::field_manager::created), but directly as JSON text. Returns
+    /// `None` if that is not possible for this object, and the caller must then use that other function.
     pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
         if !allows_text(resource)
             || object.field(&MANAGED_FIELDS).is_some()
@@ -131,8 +130,8 @@ impl<'a> Unparsed<'a> {
         })
     }
 
-    /// Updates `managedFields` like [`track`](super::field_manager::track), but while they remain unparsed text. Returns whether they are
-    /// unchanged, or `None` if that is not possible and the caller must use that function instead.
+    /// Updates the object's `managedFields` like [`track`](super::field_manager::track), but without parsing them. Returns whether they are
+    /// unchanged. Returns `None` if they cannot be updated that way, and the caller must then use that other function.
     pub fn track(
         &mut self,
         cx: &Context,
@@ -198,7 +197,8 @@ impl<'a> Unparsed<'a> {
     }
 }
 
-/// Returns the object's JSON with members of `spec` replaced by the values that `replace` returns for their name and value.
+/// Returns the object's JSON with some fields of `spec` replaced. `replace` is called with the name and the value of each field, and
+/// returns the new value, or `None` to keep the field.
 fn replace_in_spec<'r>(
     json: &[u8],
     mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>,

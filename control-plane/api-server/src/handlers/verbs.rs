@@ -37,10 +37,11 @@ pub(crate) use get::latest;
 pub(crate) use patch::{Patch, WITHOUT_STRATEGIC, patch_object};
 pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object};
 
-/// Runs the verb of a resource request.
+/// Handles a request for a resource, by running the handler of its verb.
 ///
 /// # Errors
-/// The `Status` that the client gets.
+///
+/// Returns the `Status` that is sent to the client.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
     if let Some((extension, rest)) = nonresource::extension(core, &cx.info.path) {
         return Box::pin(nonresource::call_extension(

@@ -1,4 +1,5 @@
-//! Handles kinds that are evaluated and not stored (reviews), and subresources that respond to a create with an object.
+//! Handles resources that are not stored: the review kinds, such as TokenReview, ComponentStatus, and subresources that respond to a create
+//! with an object, such as `serviceaccounts/token`.
 //!
 //! Upstream: `pkg/registry/core/componentstatus`.
 

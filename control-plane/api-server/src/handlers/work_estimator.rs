@@ -9,16 +9,17 @@ use crate::endpoints::negotiation::{Accepted, Offered};
 use crate::endpoints::options::Query;
 use crate::handlers::Core;
 
-/// The object size from which decoding, validating and encoding take milliseconds.
+/// The object size from which a request counts as CPU-heavy, because decoding, validating and encoding the object take milliseconds.
 const HEAVY_BYTES: usize = 64 << 10;
-/// The number of scan steps from which a request takes milliseconds. One step takes on the order of ten nanoseconds.
+/// The estimated cost from which a request counts as CPU-heavy, because it takes milliseconds. The unit is one step of a cache scan, which
+/// takes on the order of ten nanoseconds.
 const HEAVY_STEPS: usize = 200_000;
 /// The estimated cost of looking up one object in the cache and adding it to a response. The unit is one step of a cache scan, which takes
 /// on the order of ten nanoseconds.
 const STEPS_PER_OBJECT: usize = 4;
 /// The estimated cost of comparing one label of an object with a selector, in steps of about ten nanoseconds.
 const STEPS_PER_LABEL: usize = 1;
-/// The cost, in scan steps, of searching an object's JSON for one field.
+/// The estimated cost of searching an object's JSON for one field, in steps of about ten nanoseconds.
 const STEPS_PER_FIELD: usize = 50;
 /// The estimated extra cost per object of a list request that reads an earlier revision, for which the object's state at that revision must
 /// be computed. The unit is a scan step, which takes on the order of ten nanoseconds.

@@ -23,17 +23,16 @@ use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::handlers::Core;
 use crate::proxy::succeeded;
 
-/// The maximum number of events that are buffered for the reader.
+/// The maximum number of watch events from an aggregated API server that are buffered for the in-process caller.
 const QUEUE_LENGTH: usize = 256;
-/// The initial backoff between attempts. It doubles up to a maximum.
+/// The initial backoff between attempts to list and watch a resource of an aggregated API server. It doubles up to a maximum.
 const SHORTEST_WAIT: Duration = Duration::from_millis(500);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
-/// How long a whole list may take.
+/// The timeout for listing all objects of a resource from an aggregated API server, over all pages.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of objects that are requested per page.
 const PAGE_LENGTH: usize = 500;
-/// The maximum memory, in bytes, that all objects of one resource of an aggregated API may take while they are listed for an in-process
-/// watch.
+/// The maximum total size in bytes of the objects that are listed from an aggregated API server to start one in-process watch.
 const LIST_BYTES_LIMIT: usize = 128 << 20;
 /// The maximum size of one watch event from an aggregated API server, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;
@@ -85,7 +84,7 @@ impl Listed {
     }
 }
 
-/// The error that the receiver of the watch events was dropped.
+/// The error that is returned when a watch event cannot be sent, because the watch's reader is gone.
 struct Unheard;
 
 struct Reflector {

@@ -52,7 +52,7 @@ fn about(object: &Value, error: impl std::fmt::Display) -> ConfigError {
     ConfigError::field(format!("{} {:?}", object.kind(), object.name()), error)
 }
 
-/// Returns the document itself, or the items if it is a list.
+/// Returns the validated objects in one document of a static admission manifest: the document itself, or its items if it is a list.
 fn objects_in(plugin: &Plugin, mut document: Value) -> Result<Vec<Value>, ConfigError> {
     let kind = document.kind().to_owned();
     let item_kind = kind.strip_suffix("List");

@@ -41,7 +41,7 @@ fn with(mut object: Value, [outer, inner]: [&str; 2], value: Value) -> Value {
     object
 }
 
-/// Loads a file for each document, and returns the names of the objects or the error.
+/// Loads each document as a static admission manifest file of `plugin`. Returns the names of the loaded objects, or the error message.
 fn loaded(plugin: &Plugin, documents: &[Value]) -> String {
     let files = documents.iter().enumerate();
     let files = files.map(|(at, one)| (PathBuf::from(format!("{at}.yaml")), one.to_string()));

@@ -56,7 +56,7 @@ impl Rule {
         }
     }
 
-    /// Returns whether the rule would match the write if it had this group and version.
+    /// Returns whether the admission rule would match the write if the write were made in the given API group and version.
     pub fn matches(&self, write: &Attributes, (group, version): (&str, &str)) -> bool {
         has(&self.groups, group) && has(&self.versions, version) && self.may_match(write)
     }

@@ -1,5 +1,5 @@
-//! Table-driven tests of how admission rules match requests. Each case gives a write request, and the group, version, resource and kind as
-//! which it must match.
+//! Table-driven tests of how admission rules match requests. Each case gives a write request, and the group, version, resource and kind
+//! that the match must return.
 
 use std::sync::Arc;
 

@@ -11,8 +11,8 @@ const NAMED: [(Referent, &str); 3] = [
     (Referent::ConfigMap, "configmaps"),
 ];
 
-/// The volume sources that a mirror pod may use, because they refer to no API object. Some of them can refer to Secrets, which a separate
-/// check finds. Any other source is rejected, so that a new one has to be reviewed.
+/// The volume sources that a mirror pod may use, because they need no API object. Some of them can also refer to a Secret, which is checked
+/// separately. Any source that is not listed is rejected, so that a newly added one has to be reviewed first.
 const PLAIN_VOLUMES: [&str; 24] = [
     "awsElasticBlockStore",
     "azureDisk",
@@ -42,7 +42,7 @@ const PLAIN_VOLUMES: [&str; 24] = [
     "projected",
 ];
 
-/// The volume sources and projected sources that refer to API objects, each with upstream's words for what it refers to.
+/// The volume sources that refer to API objects. Each is paired with the words in which upstream's error message names those objects.
 const API_VOLUMES: [(&str, &str); 7] = [
     ("configMap", "configmaps (via configmap volumes)"),
     ("secret", "secrets (via secret volumes)"),
@@ -67,7 +67,7 @@ const API_PROJECTIONS: [(&str, &str); 5] = [
 ];
 const PLAIN_PROJECTION: &str = "downwardAPI";
 
-/// Returns the kind of API object that the pod refers to, if there is one.
+/// Returns the resource name, such as `secrets`, of an API object that the pod refers to, or `None` if the pod refers to no API object.
 ///
 /// # Errors
 ///

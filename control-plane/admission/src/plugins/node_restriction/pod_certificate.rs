@@ -1,4 +1,5 @@
-//! Restricts the PodCertificateRequests of a node. Signers trust what a request says about its pod, so all of it must be true.
+//! Restricts the PodCertificateRequests that a node may create. Signers trust what such a request says about its pod, so admission verifies
+//! all of it.
 
 use api_machinery::{ObjectExt, Status, go_quote, is_mirror};
 use auth::AccessQuery;

@@ -14,7 +14,8 @@ use super::Level::{self, Baseline, Restricted};
 use super::Policy;
 use crate::plugins::containers;
 
-/// A check of a pod against the standards of a minor version. It returns the reason and detail of a violation.
+/// A function that checks a pod against one rule of the Pod Security Standards, as of the given Kubernetes minor version. If the pod
+/// violates the rule, it returns the reason and the details.
 type Check = fn(&Value, u32) -> Option<(String, String)>;
 
 /// All Pod Security checks, in the order in which their messages are reported. Each row holds the level, the Kubernetes minor version from
@@ -110,7 +111,8 @@ fn uses(count: usize) -> &'static str {
     if count == 1 { "uses" } else { "use" }
 }
 
-/// Names the pod and the containers that set a field, as in `pod and containers "a", "b"`. The result is empty if none did.
+/// Formats the subject of a Pod Security message, such as `pod and containers "a", "b"`. `pod_did` says whether the pod itself sets the
+/// offending field, and `names` are the containers that do. The result is empty if none of them does.
 fn setters(pod_did: bool, names: &[String]) -> String {
     let mut who = Vec::new();
     if pod_did {

@@ -34,7 +34,7 @@ impl Level {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) level: Level,
-    /// The minor version N of `v1.N`, or `None` for `latest`.
+    /// The version of the Pod Security Standards to apply: the N of `v1.N`, or `None` for `latest`.
     pub(super) minor: Option<u32>,
 }
 

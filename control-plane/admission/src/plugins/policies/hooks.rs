@@ -45,7 +45,7 @@ pub(super) type AllHooks = manifests::Compiled<Hook>;
 /// Compiled policies by name, with the resourceVersion that each was compiled from.
 type Compiled = HashMap<String, (String, Arc<Policy>)>;
 
-/// The current policies and bindings, compiled.
+/// The compiled form of the current mutating or validating admission policies and their bindings.
 pub(super) struct Hooks {
     reader: Arc<dyn ObjectReader>,
     policies: &'static str,

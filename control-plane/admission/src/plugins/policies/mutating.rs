@@ -254,7 +254,8 @@ impl Step<'_> {
     }
 }
 
-/// Applies the operations of a patch. A `test` that fails leaves the object as it is.
+/// Applies a JSON Patch to the object, and returns the result. Returns `None` if a `test` operation fails, which leaves the object
+/// unchanged.
 fn patched(object: &Value, operations: &Value) -> Result<Option<Value>, Failure> {
     let patch = JsonPatch::parse(operations.to_string().as_bytes());
     let patch = patch.map_err(|status| wrong(&status.message))?;

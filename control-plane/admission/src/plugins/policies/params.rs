@@ -99,9 +99,9 @@ impl ParamResource {
         Ok(params)
     }
 
-    /// Returns the namespace in which to look for a policy's parameter objects, or an empty string if they are cluster-scoped. It is the
-    /// namespace in `reference`, the binding's `paramRef`. If that names none, it is `writes`, the namespace of the object that is being
-    /// admitted.
+    /// Returns the namespace in which to look for a policy's parameter objects, or an empty string if they are cluster-scoped. `reference`
+    /// is the binding's `paramRef`, whose namespace is used if it has one. Otherwise the result is `writes`, which is the namespace of the
+    /// object being admitted.
     fn namespace<'n>(&self, reference: &'n Value, writes: &'n str) -> Result<&'n str, String> {
         match (self.is_namespaced, reference.text(&["namespace"])) {
             (false, "") => Ok(""),

@@ -23,7 +23,7 @@ pub(super) struct AuditAnnotation {
     pub value: Expression,
 }
 
-/// How a mutation applies the value of its expression to the object.
+/// How a mutating policy applies the result of a CEL expression to the object: as a JSON Patch, or as an apply configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Patch,

@@ -24,7 +24,7 @@ pub(super) struct Invocation<'h> {
 pub(super) struct Misconfigured<'h> {
     pub policy: &'h Policy,
     pub binding: Option<&'h Binding>,
-    /// The description of the misconfiguration that is shown to users.
+    /// The message that tells users how the policy or its binding is misconfigured.
     pub why: String,
 }
 

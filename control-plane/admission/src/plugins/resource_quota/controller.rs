@@ -114,8 +114,8 @@ fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static
         .boxed())
 }
 
-/// Updates `watches` to exactly the resources that quotas currently count. Returns false while one of them is not served, because its CRD
-/// may come later.
+/// Starts and stops watches, so that `watches` covers exactly the resources that quotas currently count. Returns false if one of those
+/// resources is not served yet. Its CRD may be created later.
 fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watches) -> bool {
     let quotas = reader.list("", QUOTAS, None);
     let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
@@ -172,7 +172,7 @@ fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     scan::metadata_text(json, "namespace").map(String::from)
 }
 
-/// Returns whether a quota's status has the hard limits of its spec, and a usage for each of them.
+/// Returns whether a ResourceQuota's `status.hard` equals its `spec.hard`, and `status.used` has an entry for each of those limits.
 fn is_counted(quota: &Value) -> bool {
     let hard = quota.field(&["spec", "hard"]).and_then(Value::as_object);
     let used = quota.field(&["status", "used"]);
@@ -194,7 +194,7 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
     texts.any(|text| memchr::memmem::find(json, text.as_bytes()).is_some())
 }
 
-/// Recounts a quota, and updates its status if that differs. After an error, the quota must be recounted.
+/// Recounts a ResourceQuota's usage, and updates its status if the usage differs. If this fails, the caller must try again later.
 async fn correct(
     client: &Client,
     reader: &Arc<dyn ObjectReader>,

@@ -1,4 +1,5 @@
-//! Computes the quota usage of a ResourceClaim: its devices by class, also under the names of extended resources.
+//! Computes the quota usage of a ResourceClaim, which is its number of devices of each DeviceClass. The devices also count under the names
+//! of the extended resources that stand for their class.
 //!
 //! Upstream: `pkg/quota/v1/evaluator/core/resource_claims.go`.
 
@@ -18,8 +19,8 @@ const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/";
 /// The number of devices that `allocationMode: All` counts as, which is the maximum for a claim.
 const ALL: i64 = 32;
 
-/// Returns whether the devices that ResourceClaims request count towards the quota resource `name`. It is false for the quota on the number
-/// of ResourceClaims.
+/// Returns whether the quota resource `name` limits the devices that ResourceClaims request. A quota on the number of ResourceClaims does
+/// not.
 pub(super) fn counts(name: &str) -> bool {
     name.ends_with(PER_CLASS) || usage::is_extended_request(name)
 }

@@ -83,8 +83,9 @@ pub(super) fn is_extended_request(name: &str) -> bool {
     name.strip_prefix("requests.").is_some_and(is_extended)
 }
 
-/// Returns whether the name is an extended resource, including the one that each DeviceClass implies. Upstream:
-/// `IsDRAExtendedResourceName`.
+/// Returns whether `resource` names an extended resource. That includes the implicit extended resource that every DeviceClass has.
+///
+/// Upstream: `IsDRAExtendedResourceName`.
 fn is_extended(resource: &str) -> bool {
     is_extended_resource_name(resource) || resource.starts_with(DEVICE_CLASS_PREFIX)
 }

@@ -8,7 +8,7 @@ use api_machinery::pod_references;
 
 const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 const EPHEMERAL: &str = "ephemeralContainers";
-/// The pod's container lists, each with upstream's term for its elements.
+/// The fields of a pod spec that list containers, each with the name that upstream's error messages use for such a container.
 const CONTAINERS: [(&str, &str); 3] = [
     ("initContainers", "init container"),
     ("containers", "container"),
@@ -19,7 +19,7 @@ const CONTAINERS: [(&str, &str); 3] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Whole,
-    /// Only the ephemeral containers. The rest of the pod was checked when it was created.
+    /// Only the Secret references of the pod's ephemeral containers are checked. The rest of the pod was checked when it was created.
     EphemeralContainers,
 }
 

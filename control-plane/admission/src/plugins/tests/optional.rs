@@ -25,7 +25,8 @@ fn only(plugin: &str, configuration: Option<Value>) -> Cluster {
 }
 
 impl Cluster {
-    /// Asserts that the stored spec or the rejection message of a write contains `expect`.
+    /// Runs a write through admission, and asserts that the outcome contains `expect`. The outcome is the admitted object's spec, or the
+    /// rejection message.
     async fn gives(&self, resource: &str, new: Value, old: Option<Value>, expect: &str) {
         let outcome = self.write(resource, new, old).await;
         let found = outcome.map_or_else(

@@ -46,7 +46,7 @@ impl Dispatcher {
     }
 
     /// Runs a webhook call, records its metrics, and applies the webhook's `failurePolicy`. Returns `None` if the call failed but the
-    /// policy lets the write continue. In that case an audit annotation is added, whose key `failed_open` returns.
+    /// policy lets the write continue. In that case it adds an audit annotation, and calls `failed_open` to get the annotation's key.
     ///
     /// # Errors
     ///

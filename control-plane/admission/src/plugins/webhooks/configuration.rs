@@ -20,10 +20,10 @@ use crate::plugins::matching::MatchResources;
 use crate::webhook::{WebhookServer, WebhookServers};
 
 const GROUP: &str = "admissionregistration.k8s.io";
-/// The default of `timeoutSeconds`.
+/// The default of a webhook's `timeoutSeconds`.
 const DEFAULT_TIMEOUT_SECONDS: i64 = 10;
 
-/// One webhook of a configuration.
+/// One webhook of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 pub(super) struct Webhook {
     pub name: String,
     /// The name of the configuration that contains this webhook.
@@ -47,7 +47,7 @@ pub(super) struct Webhook {
 /// All webhooks of one kind of configuration, in the order in which they are called.
 pub(super) type Webhooks = Compiled<Webhook>;
 
-/// The current webhook configurations, compiled.
+/// The compiled form of the current mutating or validating webhook configurations.
 pub(super) struct Configurations {
     reader: Arc<dyn ObjectReader>,
     servers: Arc<WebhookServers>,

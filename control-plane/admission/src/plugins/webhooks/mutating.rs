@@ -162,7 +162,8 @@ async fn patched(
     converted.map(Some).map_err(Failure::Impossible)
 }
 
-/// Applies the patch, and normalizes the result as a client's object is normalized after decoding.
+/// Applies a webhook's patch to the object. It then checks, prunes and defaults the result, as is done for an object that a client sends.
+/// Returns `None` if the object is unchanged.
 fn applied(
     interfaces: &dyn ObjectInterfaces,
     mapping: &ResourceMapping,

@@ -165,7 +165,7 @@ pub(super) struct Verdict {
     pub allowed: bool,
     /// The status that explains a denial.
     pub result: Option<Denial>,
-    /// A JSON patch; empty for none.
+    /// The JSON Patch that the webhook returned, or empty if it returned none.
     pub patch: Vec<u8>,
     pub audit_annotations: BTreeMap<String, String>,
     pub warnings: Vec<String>,
@@ -191,7 +191,8 @@ struct Response {
     warnings: Option<Vec<String>>,
 }
 
-/// A response's patch in either form that Go accepts for bytes: base64, or an array of numbers, which operators written in Rust send.
+/// The `patch` field of a webhook's response. Like Go's JSON decoder, it accepts the bytes as base64 or as an array of numbers. Operators
+/// written in Rust send the array.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Patch {

@@ -120,7 +120,7 @@ async fn newest(core: &Core, name: &str) -> Result<Option<Arc<CrdInfo>>, Status>
     Ok(core.registry.snapshot().crds.get(name).cloned())
 }
 
-/// Status, reason and message of the condition `Terminating`.
+/// The status, reason and message of a CRD's condition `Terminating`.
 type Progress = (&'static str, &'static str, &'static str);
 
 const IN_PROGRESS: Progress = (
@@ -183,7 +183,7 @@ async fn finish(
     Ok(true)
 }
 
-/// Waits a while, and returns whether another server has removed objects of the CRD meanwhile.
+/// Waits a while, and returns whether another API server has deleted custom resources of this terminating CRD meanwhile.
 async fn somebody_works(crd: &CrdInfo) -> bool {
     let before = crd.cache.len();
     wait_until_empty(crd).await;

@@ -15,8 +15,8 @@ const REST_BYTES_LIMIT: usize = 64 << 20;
 /// The maximum time for which the unread rest of a request body is drained.
 const REST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request body that, if it is not read to its end, has its remaining bytes read and discarded for a limited time. If the connection were
-/// closed while the client still sends, the client could lose the response and never learn why its request was rejected.
+/// A request body that drains itself: if it is not read to its end, the rest is read and discarded for a limited time. If the connection
+/// were closed while the client still sends, the client could lose the response and never learn why its request was rejected.
 pub(crate) struct IncomingBody {
     /// The underlying body, or `None` once it has ended.
     body: Option<Incoming>,

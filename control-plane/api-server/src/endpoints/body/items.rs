@@ -21,8 +21,8 @@ pub(crate) enum Items {
 
 /// One encoded item of a list.
 pub(super) enum Item<'o> {
-    /// An item whose encoding the cached object already holds. The fields are the item's bytes, and the shared buffer of which they are a
-    /// slice.
+    /// A list item that is already encoded in the watch cache. The first field is the item's bytes, and the second is the shared buffer
+    /// that contains them.
     Kept(&'o [u8], &'o Bytes),
     /// The bytes of a list item that was encoded for this response only.
     New(Bytes),

@@ -1,4 +1,5 @@
-//! The body of a list response: a head, shared objects with their separators, and a tail, assembled chunk by chunk.
+//! Streams the body of a list response in chunks. The body consists of the text before the first item, the cached objects with their
+//! separators, and the closing text.
 
 use std::sync::{Arc, Weak};
 
@@ -10,7 +11,8 @@ use crate::storage::cache::CachedObject;
 
 /// The minimum size of each chunk of a list but the last.
 const CHUNK_BYTES: usize = 56 << 10;
-/// The capacity of a chunk's buffer. With its last object, a chunk usually still fits into one TLS write.
+/// The capacity of the buffer for one chunk of a list response. It leaves room for the object that takes the chunk past its minimum size,
+/// and such a chunk usually still fits into one TLS write.
 const CHUNK_CAPACITY: usize = 64 << 10;
 /// The offset at which a chunk starts in its buffer, which avoids a slow memory copy. TLS copies the chunk to an address just after the
 /// start of a memory page. AMD's processors copy twenty times slower if the destination's offset within its page is a few bytes higher than
@@ -27,7 +29,7 @@ struct Remaining {
     pieces: u64,
 }
 
-/// The unsent rest of a list, or `None` once the list was abandoned.
+/// The objects of a list response that have not been sent yet, or `None` once the response was aborted.
 type Shared = Mutex<Option<Remaining>>;
 
 /// The body of a list response that is served in the storage version, so that the cached objects need not be encoded again. The bytes of
@@ -110,7 +112,8 @@ impl ListBody {
         Some(chunk.freeze())
     }
 
-    /// Appends objects to the chunk. It stops once the chunk has `enough` bytes, or before an object that alone is that large.
+    /// Appends objects to a chunk of the list response, until the chunk has `enough` bytes. It also stops at an object of at least that
+    /// size, which is then sent separately without being copied.
     fn fill(
         &mut self,
         objects: &mut std::vec::IntoIter<Arc<CachedObject>>,
@@ -160,8 +163,8 @@ async fn give_up_unread(left: Weak<Shared>) {
     }
 }
 
-/// Returns whether the client has read more chunks of the list than the count in `before`, and updates that count. If the client has read
-/// none, the unsent rest of the list is dropped.
+/// Returns whether the client has read any chunk of the list response since the last check. `before` holds the number of chunks that it had
+/// read then, and is updated. If the client has read none, the unsent rest of the list is dropped.
 fn is_read(left: &Shared, before: &mut u64) -> bool {
     let mut left = left.lock();
     let pieces = left.as_ref().map_or(0, |left| left.pieces);

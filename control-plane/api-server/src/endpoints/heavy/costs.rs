@@ -24,9 +24,9 @@ thread_local! {
     static READING: Cell<(Instant, Duration)> = Cell::new((Instant::now(), processor_time()));
 }
 
-/// A hash table of the request classes that recently used much processor time. The low bits of a class's hash select a slot. The slot's
-/// high bits store the hash's high bits. Its low bits store how many more cheap requests of the class must complete before the class stops
-/// counting as costly.
+/// A hash table of the request classes that recently used much processor time. Each slot holds one class, and is chosen by the low bits of
+/// the class's hash. A slot stores the rest of that hash in its high bits, and a counter in its low bits. The counter says how many more
+/// cheap requests of the class must complete before the class stops counting as costly.
 pub(crate) struct Costs(Box<[AtomicU64]>);
 
 impl Default for Costs {

@@ -34,8 +34,8 @@ struct Form {
     columns: Columns,
     include: IncludeObject,
     now: Timestamp,
-    /// The name of the effective default StorageClass, if only its row is to be marked `(default)`. The mark is removed from the rows of
-    /// other default classes.
+    /// The name of the StorageClass that is the effective default, if the Table must mark only that class as `(default)`. Other classes
+    /// that are annotated as default then lose the mark.
     only_default: Option<String>,
 }
 

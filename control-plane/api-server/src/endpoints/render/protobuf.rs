@@ -1,7 +1,7 @@
 //! Renders responses as protobuf.
 //!
-//! A list's length precedes its items, so all of them are encoded before the first byte is sent. Small cached objects keep their encoding.
-//! All other objects are only measured, and are encoded again as the client reads.
+//! In protobuf, a list's total length precedes its items, so every item must be encoded before the first byte is sent. Small cached objects
+//! keep that encoding. For all other objects only the length is kept, and they are encoded again as the client reads.
 
 use std::sync::Arc;
 
@@ -100,8 +100,8 @@ pub(super) async fn list(
     Ok(Response::new(StatusCode::OK, PROTOBUF, body))
 }
 
-/// Computes and caches the protobuf lengths of the objects in advance, on the thread pool for CPU-heavy work, and returns the same objects.
-/// If the objects whose length is still unknown are small in total, it returns at once without computing anything.
+/// Computes and caches the size that each object has in protobuf, on the thread pool for CPU-heavy work, and returns the same objects. If
+/// the objects whose size is still unknown are small in total, it returns at once without computing anything.
 async fn measured(
     heavy: &HeavyWork,
     objects: Vec<Arc<CachedObject>>,
@@ -123,7 +123,7 @@ async fn measured(
     heavy.run(work).await
 }
 
-/// Encodes list items whose served version differs from the stored one.
+/// An encoder of protobuf list items, for objects that must first be converted from their storage version to the served version.
 #[derive(Clone)]
 struct Converted {
     conversion: Conversion,

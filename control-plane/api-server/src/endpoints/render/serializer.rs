@@ -1,4 +1,4 @@
-//! Serializes documents, either whole or item by item, with the same bytes either way.
+//! Serializes responses as JSON or YAML. A list can be serialized whole or item by item, and the bytes are the same either way.
 
 use api_machinery::Status;
 use http::header::HeaderValue;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::endpoints::negotiation::Format;
 use crate::endpoints::{JSON, YAML};
 
-/// A text serialization of a response document.
+/// The text format of a response: compact JSON, indented JSON or YAML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Serializer {
     Compact,
@@ -19,12 +19,11 @@ pub(super) enum Serializer {
 struct Frame {
     /// The text that ends the serialized document if its list has no items.
     empty: &'static str,
-    /// The text that opens a list with at least one item, before the first item. For a list without items, the text in `empty` is written
-    /// instead.
+    /// The text that precedes the first item of a serialized list response. It is not used for a list without items.
     open: &'static str,
-    /// The text between two items.
+    /// The separator between two items of a serialized list response.
     between: &'static str,
-    /// The text that closes the list and the document.
+    /// The text that follows the last item of a serialized list response, and closes both the list and the document.
     close: &'static str,
 }
 

@@ -17,7 +17,7 @@ pub(super) fn repeated(text: &str, options: Options) -> Vec<String> {
     node.map(|node| node.0).unwrap_or_default()
 }
 
-/// The messages about duplicate keys below one YAML node.
+/// The error messages about the duplicate keys in one YAML node and its descendants.
 struct Node(Vec<String>);
 
 impl<'de> Deserialize<'de> for Node {
@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Node {
 
 struct Reader;
 
-/// Implements the visitor methods for scalars, which have no duplicate keys.
+/// Implements the serde visitor methods for YAML scalars. Each reports nothing, because a scalar cannot have duplicate keys.
 macro_rules! scalars {
     ($($visit:ident: $type:ty),*) => {
         $(fn $visit<E>(self, _: $type) -> Result<Node, E> {

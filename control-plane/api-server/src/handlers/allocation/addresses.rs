@@ -1,4 +1,5 @@
-//! ClusterIPs: each is an IPAddress object (KEP-1880), created and deleted with its Service.
+//! Allocates the cluster IPs of Services. Each address is recorded as an IPAddress object (KEP-1880), which is created and deleted with its
+//! Service.
 //!
 //! Upstream: `pkg/registry/core/service/ipallocator`.
 

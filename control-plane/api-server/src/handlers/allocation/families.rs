@@ -96,8 +96,8 @@ fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Returns the Service's `ipFamilies`, extended with the families of those `clusterIPs` that have no entry in it. A family that is not
-/// among the cluster's `own` families is reported in `errors` instead.
+/// Returns the Service's `ipFamilies`, and appends the IP family of each further address in its `clusterIPs`. A family that the cluster
+/// does not have is reported in `errors` instead. `own` lists the cluster's families.
 fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErrors) -> Vec<Value> {
     let mut families = service.list(&["spec", "ipFamilies"]).to_vec();
     let ips = service.list(&["spec", "clusterIPs"]);

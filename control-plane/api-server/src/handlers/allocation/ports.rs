@@ -1,4 +1,4 @@
-//! Node ports: each is a key of its own in the store, created and deleted with its Service.
+//! Allocates the node ports of Services. Each port is recorded as its own key in the store, which is created and deleted with its Service.
 //!
 //! Upstream: `pkg/registry/core/service/portallocator`.
 

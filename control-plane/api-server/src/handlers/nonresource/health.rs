@@ -19,8 +19,8 @@ use crate::storage::readiness::{ETCD, INFORMER_SYNC};
 /// would fix no other failure. The process restarts its own failed tasks, and a restart brings back neither a quorum nor disk space.
 const ALWAYS: [&str; 2] = ["ping", "log"];
 const SHUTDOWN: &str = "shutdown";
-/// The checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
-/// displayed: one that all masters share, or that does not affect requests, must not empty a load balancer.
+/// The health checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
+/// displayed. They are shared by all masters or do not affect requests, and must not make a load balancer drop every master.
 const NOT_READY_ON: [&str; 6] = [
     ETCD,
     INFORMER_SYNC,

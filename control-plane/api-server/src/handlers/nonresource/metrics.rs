@@ -39,8 +39,8 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     ))
 }
 
-/// Returns whether the resource belonged to a CRD that was deleted. Such a resource is no longer served but still has an empty cache,
-/// unlike a resource of an aggregated API.
+/// Returns whether the resource belonged to a CRD that was deleted. It recognizes this by the resource no longer being served while it
+/// still has an empty watch cache. A resource of an aggregated API has no such cache.
 fn is_deleted_crd(core: &Core, group: &str, plural: &str) -> bool {
     core.registry.preferred(group, plural).is_none()
         && core

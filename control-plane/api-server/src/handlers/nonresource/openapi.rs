@@ -113,7 +113,8 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
     Ok(response)
 }
 
-/// Writes the OpenAPI document for one group version of custom resources. Returns `None` for other paths.
+/// Writes the OpenAPI v3 document for the custom resources of the group and version that `path` names. Returns `None` if `path` is not that
+/// of such a group and version.
 fn custom_version(
     served: &RegistrySnapshot,
     path: &str,
@@ -135,7 +136,7 @@ fn custom_version(
     Some(structural::write_openapi_v3(&definitions, version, out))
 }
 
-/// Returns the parts that custom resources add to the OpenAPI document of all APIs.
+/// Returns the paths and definitions that custom resources add to the OpenAPI v2 document, which covers all APIs.
 fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
     let mut parts = OpenApiParts::default();
     let shown = served.crds.values().filter(|d| !d.served.is_empty());

@@ -50,7 +50,7 @@ impl NodeEntry {
         self.since.is_some_and(|since| since.elapsed() < CACHE_TTL)
     }
 
-    /// Returns how long to wait for this node's response.
+    /// Returns how long a request for metrics still waits for this node's agent. The wait is short if the agent's last scrape failed.
     fn wait_timeout(&self) -> Duration {
         let is_silent = self.since.is_some() && self.metrics.is_none();
         let waited = self.asked.map_or(Duration::ZERO, |at| at.elapsed());
@@ -126,7 +126,7 @@ impl Scraper {
     }
 }
 
-/// Fetches the stats of one agent.
+/// Fetches the stats summary from the agent of the node `name`, and stores the result in `slot`.
 async fn scrape(source: Arc<dyn Source>, permits: Arc<Semaphore>, name: String, slot: Slot) {
     let _permit = permits.acquire().await;
     let metrics = match timeout(SCRAPE_TIMEOUT, source.summary(&name)).await {

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat, SignedDuration, Timestamp, parse_time};
 use serde_json::{Value, json};
 
-/// The sampling window that is assumed for kubelets, which measure over about this long and do not report it.
+/// The interval over which a kubelet is assumed to have measured CPU usage. Kubelets measure over about this long, but do not report the
+/// interval.
 const KUBELETS_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// The CPU and memory usage, as the metrics API reports it.

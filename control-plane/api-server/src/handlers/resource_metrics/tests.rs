@@ -1,4 +1,5 @@
-//! Tests the metrics API against an agent on loopback: by name, by label, as a Table, and for users with few permissions.
+//! Tests the resource metrics API (`metrics.k8s.io`) against a node agent on loopback. Metrics are requested by name, by label, as a Table,
+//! and by users with few permissions.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};

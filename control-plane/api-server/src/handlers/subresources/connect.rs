@@ -10,7 +10,7 @@ use crate::endpoints::Context;
 use crate::handlers::{Core, admission_chain};
 use crate::registry::Resource;
 
-/// The JSON type that a query parameter is given in the connect options object, such as `PodExecOptions`.
+/// The JSON type that a query parameter gets when it is converted to a field of a connect request's options, such as `PodExecOptions`.
 #[derive(Clone, Copy)]
 enum Form {
     /// The query parameter becomes a boolean field of the options object. The field is omitted unless it is true.

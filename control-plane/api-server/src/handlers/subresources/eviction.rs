@@ -104,8 +104,8 @@ async fn evict(
     unreachable!("the loop ends with a response")
 }
 
-/// Evicts a pod that counts towards disruption budgets. `pinned` is `options` with a precondition on the pod's current version. It is used
-/// when a budget allows the eviction only because the pod is unhealthy.
+/// Evicts a pod that counts towards disruption budgets. If its budget allows the eviction only because the pod is unhealthy, the pod is
+/// deleted with `pinned` instead of `options`. Those are the same options, with a precondition on the pod's current resourceVersion.
 async fn evict_healthy(
     core: &Core,
     cx: &Context,

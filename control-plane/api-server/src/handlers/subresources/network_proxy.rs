@@ -24,7 +24,7 @@ use crate::registry::Resource;
 struct SchemeNamePort<'a> {
     is_https: bool,
     name: &'a str,
-    /// The requested port, or empty if the URL names none.
+    /// The port that the URL of a proxy request names, or empty if it names none.
     port: &'a str,
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn service(
     send(core, cx, &requested, target, body).await
 }
 
-/// Returns the ports and ready addresses of an EndpointSlice as a subset of Endpoints.
+/// Converts an EndpointSlice to an entry for the `subsets` of an Endpoints object, with the slice's ports and ready addresses.
 fn subset_of(slice: &Value) -> Value {
     let endpoints = slice.list(&["endpoints"]).iter();
     let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] != false);
@@ -249,7 +249,8 @@ fn moved(location: &str) -> Result<Response, Status> {
     Ok(response)
 }
 
-/// Splits a request path into the part up to `proxy`, and the rest exactly as the client wrote it.
+/// Splits the path of a proxy request after its `proxy` segment. The second part, which is the path to forward, stays exactly as the client
+/// wrote it.
 fn split_path(path: &str, is_namespaced: bool) -> (&str, &str) {
     // `/api/v1/nodes/NAME/proxy`, `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`; slashes may be doubled.
     let parts = if is_namespaced { 7 } else { 5 };

@@ -21,7 +21,7 @@ use crate::registry::Resource;
 const DEFAULT_PORT: u16 = 10250;
 /// The types of node addresses, in the order in which they are tried.
 const ADDRESS_TYPES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
-/// The boolean parameters of `log` that the agent understands.
+/// The boolean query parameters of `pods/log` that the node's agent understands.
 const LOG_FLAGS: [&str; 3] = ["follow", "previous", "timestamps"];
 const LOG_PARAMETERS: [&str; 5] = [
     "sinceSeconds",
@@ -129,7 +129,7 @@ fn named_pairs(query: &str, names: &[&str]) -> impl Iterator<Item = (String, Str
         .map(|(key, value)| (key.into_owned(), value.into_owned()))
 }
 
-/// Returns the `log` parameters for the agent, with booleans normalized to one spelling.
+/// Returns the query parameters of a `pods/log` request that are passed on to the node's agent. Booleans are normalized to one spelling.
 fn log_parameters(query: &str) -> Vec<(String, String)> {
     let flags = LOG_FLAGS.into_iter().filter(|flag| is_set(query, flag));
     let flags = flags.map(|flag| (flag.to_owned(), "true".to_owned()));

@@ -130,8 +130,8 @@ impl ScaleUpdate {
         }
     }
 
-    /// Returns the object with the replica count that the request asks for, and with `managedFields` updated for the new owners of that
-    /// count.
+    /// Returns the object `current` with the replica count that this scale request asks for. Its `managedFields` are updated to show who
+    /// now owns the replica count.
     fn write(&self, cx: &Context, resource: &Resource, current: &Value) -> Result<Value, Status> {
         let object_type = Schema::global()
             .kind("autoscaling", "v1", EXPECTED.kind)
@@ -258,7 +258,8 @@ fn set_replicas(resource: &Resource, object: &mut Value, scale: &Value) -> Resul
     Ok(())
 }
 
-/// Returns the Scale to which a patch is applied. A custom resource may have no replica count yet, and get its first one from the patch.
+/// Returns the object's current Scale, as the base to which a patch is applied. A custom resource need not have a replica count yet,
+/// because the patch may set the first one.
 fn patched_scale(resource: &Resource, object: &Value) -> Result<Value, Status> {
     match resource.types.scale() {
         Some(custom) => custom.get_for_update(object),

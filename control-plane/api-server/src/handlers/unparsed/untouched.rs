@@ -22,7 +22,7 @@ enum Member<'a> {
 
 impl<'a> Untouched<'a> {
     /// Cuts values out of `json` so that they need not be parsed, and leaves placeholders in their place. A value is cut out if the merge
-    /// `patch` does not touch it and `need`, which is called with its path, allows that. Returns the values that were cut out, and the
+    /// `patch` does not touch it, and if `need` says for its path that it may stay unparsed. Returns the values that were cut out, and the
     /// remaining JSON.
     pub fn cut(json: &'a [u8], patch: &Value, need: &dyn Fn(&[&str]) -> Need) -> (Self, Vec<u8>) {
         let mut splice = Splice::new(json);

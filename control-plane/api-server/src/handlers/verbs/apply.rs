@@ -92,8 +92,8 @@ pub(super) async fn apply_object(
     super::create_on_update::run(core, cx, resource, update, create).await
 }
 
-/// Rejects a configuration that has a uid when no object exists. Such a configuration is meant for a deleted object, and must not recreate
-/// it.
+/// Rejects the configuration `object` of a server-side apply if it has a uid. It is called when no object exists: such a configuration is
+/// meant for a deleted object, and must not recreate it.
 fn check_no_uid(resource: &Resource, object: &Value) -> Result<(), Status> {
     let (kind, uid) = (&resource.kind, object.uid());
     if uid.is_empty() {

@@ -99,8 +99,8 @@ async fn admit(
     insert(core, cx, resource, attributes, object, base, unparsed).await
 }
 
-/// Rejects a new object that has a resourceVersion. Upstream's store checks this last, so any other error is reported first, and a dry
-/// run passes.
+/// Rejects a new object that has a resourceVersion. Upstream checks this only when it stores the object, so any other error is reported
+/// first, and a dry run is not rejected.
 fn require_no_version(object: &mut Value, dry_run: bool) -> Result<(), Status> {
     if object.resource_version().is_empty() {
         object.remove_field(&["metadata", "resourceVersion"]);
@@ -198,8 +198,8 @@ fn already_exists(resource: &Resource, name: &str, existing: Option<&CachedObjec
     status
 }
 
-/// Returns the object to store. It is `stored` if that is set, which means that admission was given a converted copy. Otherwise it is the
-/// object in the admission `attributes`.
+/// Returns the object that a create will store. That is normally the object in the admission `attributes`. If admission was given a copy in
+/// another API version, `stored` holds the original, which is returned instead.
 fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) -> &'a mut Value {
     match stored {
         Some(object) => object,

@@ -53,8 +53,8 @@ where
     Err(Status::server_timeout(group, plural, "update", 1))
 }
 
-/// Removes the resourceVersion of an object that an update is about to create, since there it is not a precondition. In a dry run the
-/// resourceVersion is kept, so that the response has it as it was sent.
+/// Removes the resourceVersion from an object that an update is about to create, because it is no precondition when no object exists. In a
+/// dry run the resourceVersion is kept, so that the response has it as it was sent.
 pub(super) fn forget_version(object: &mut Value, dry_run: bool) {
     if !dry_run {
         object.remove_field(&["metadata", "resourceVersion"]);

@@ -38,7 +38,8 @@ pub(super) async fn run(
     run_on(core, cx, &resource, RequestBody::Ready(body)).await
 }
 
-/// Returns whether a response with this status code was computed under a CRD that had already been replaced.
+/// Returns whether a request for a custom resource, which ended with the status `code`, was handled under a definition of its CRD that had
+/// already been replaced.
 async fn is_outdated(
     core: &Core,
     cx: &Context,

@@ -93,7 +93,8 @@ pub(crate) async fn delete_object(
     delete_listed(core, cx, resource, name, None, options, check).await
 }
 
-/// Deletes the object `name`, which the caller may already have read and passes as `listed`.
+/// Deletes the object `name`. If the caller has already read the object in a list, it passes that copy as `listed`, which is used if the
+/// cache lacks the object.
 pub(super) async fn delete_listed(
     core: &Core,
     cx: &Context,

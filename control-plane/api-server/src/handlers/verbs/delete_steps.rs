@@ -24,8 +24,8 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) enum Step {
     /// Remove the object from the store now.
     Remove,
-    /// Store this object, which is marked for deletion. The components that its finalizers or its grace period wait for complete the
-    /// deletion.
+    /// Store this object, which is marked for deletion, instead of removing it. The deletion is completed later, by the controllers of its
+    /// finalizers or by the component that its grace period waits for.
     Mark(Value),
     /// Do nothing, because the object is already being deleted.
     Nothing,
@@ -206,7 +206,8 @@ fn is_namespace(resource: &Resource) -> bool {
     resource.is("", "namespaces")
 }
 
-/// Decides the step for deleting a namespace. It becomes Terminating first, and is removed once its content and its finalizers are gone.
+/// Decides what a delete request does to a namespace. The namespace becomes Terminating first, and is removed once its content and its
+/// finalizers are gone.
 fn namespace_step(mut namespace: Value, now: Timestamp) -> Step {
     let waits = !namespace.list(&["spec", "finalizers"]).is_empty();
     let was = namespace.is_being_deleted();

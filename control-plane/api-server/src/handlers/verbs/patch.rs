@@ -192,8 +192,8 @@ impl Patch {
         invalid_patch(shown, why)
     }
 
-    /// Builds the error of [`Patch::invalid`] for a patch whose result is not a valid object. The patch is applied to `current` again to
-    /// get that result, because decoding has modified the first result.
+    /// Builds the error for a patch whose result is not a valid object, with [`Patch::invalid`]. That needs the result, so the patch is
+    /// applied to `current` again, because decoding has modified the first result.
     fn refuse(&self, resource: &Resource, current: &Value, why: &str) -> Status {
         self.invalid(&self.apply(resource, current).unwrap_or_default(), why)
     }

@@ -30,13 +30,13 @@ pub(super) const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
 /// Which part of an object a change may touch.
 #[derive(Clone, Copy)]
 pub(crate) enum UpdatePath {
-    /// The whole object, except its status if that is a subresource.
+    /// An update of the main resource. It may change the whole object, except its status if that is a subresource.
     Main,
-    /// An update that may change the same fields as `Main`, but whose request body holds only a part of the object, as for the `scale`
-    /// subresource.
+    /// An update through a subresource whose request body holds only a part of the object, such as `scale`. It may change the same fields
+    /// as an update of the main resource.
     Body(&'static Body),
     Status,
-    /// Only the fields that the given subresource allows to change. Such a subresource has its own update rules.
+    /// An update through the given subresource, which has its own update rules. It may change only the fields that those rules allow.
     Part(&'static SubresourceUpdate),
     /// An update of a pod that the server makes itself, to carry out a binding or an eviction. It may change any field. Admission has
     /// already checked the binding or eviction request.
@@ -78,7 +78,8 @@ type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Se
 /// after a write conflict, and again after a conversion webhook has converted the object to the API versions that its `managedFields` need.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// A change whose result does not depend on the parts of the stored object that are left as JSON text (see [`Unparsed`]).
+    /// A change that does not need the stored object fully parsed, because its result does not depend on the parts that stay JSON text (see
+    /// [`Unparsed`]).
     Update(Make<'a>),
     /// A change that applies the given JSON merge patch. As with `Update`, its result does not depend on the parts of the stored object
     /// that are left as unparsed JSON text. In addition, all fields that the patch does not mention may stay unparsed.
@@ -91,9 +92,8 @@ pub(crate) enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Returns what is needed to run this change on an object of which some parts stay unparsed JSON: the function that builds the new
-    /// object, and the merge patch, if any, to pass to [`Unparsed::split`]. Returns `None` if this kind of change needs the fully parsed
-    /// object.
+    /// Returns `None` if this change needs the stored object fully parsed. Otherwise parts of the object may stay unparsed JSON, and it
+    /// returns the function that builds the new object, and the merge patch, if any, to pass to [`Unparsed::split`].
     fn on_unparsed(
         self,
         resource: &Resource,
@@ -226,13 +226,13 @@ struct Draft<'a> {
     served_old: Arc<Value>,
     object: Value,
     unparsed: Unparsed<'a>,
-    /// Whether the `managedFields` that are kept as unparsed JSON text are the same in the updated object as in the old one.
+    /// Whether the update leaves the object's `managedFields` unchanged, in the case that they are kept as unparsed JSON text.
     same_owners: bool,
 }
 
 impl<'a> Draft<'a> {
-    /// Builds the draft without parsing the parts of the object that the update does not read, which stay JSON text. Returns `None` if that
-    /// is not possible. It also returns `None` after an error, because the error's message may need the fully parsed object.
+    /// Builds the updated object without parsing the parts that the update does not read, which stay JSON text. Returns `None` if that is
+    /// not possible. It also returns `None` after an error, because the error's message may need the fully parsed object.
     fn unparsed(
         cx: &Context,
         resource: &Resource,
@@ -486,7 +486,7 @@ pub(super) fn served(resource: &Resource, stored: &Arc<Value>) -> Arc<Value> {
     Arc::new(served)
 }
 
-/// Returns the response of a dry-run write: the new object with its current revision.
+/// Returns the response to a dry-run write: the new object `value`, with the stored object's `revision` as its resourceVersion.
 pub(super) fn write_dry(value: &[u8], revision: u64) -> Result<Bytes, Status> {
     crate::storage::cache::with_resource_version(value, revision)
         .ok_or_else(|| Status::internal_error("the object has no metadata"))

@@ -25,7 +25,7 @@ use crate::storage::scope::ReadRevision;
 
 /// The minimum duration of a watch without `timeoutSeconds`. It lasts up to twice as long, so that not all watches end together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The upper limit of `timeoutSeconds`, which is small enough not to overflow the clock.
+/// The upper limit of a watch's `timeoutSeconds`. It keeps the deadline from overflowing the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn run(

@@ -43,7 +43,7 @@ pub(crate) struct WatchForm {
     resource: Arc<Resource>,
     accepted: Accepted,
     include_object: String,
-    /// The key under which a watch event caches its encoding in this version and format.
+    /// A hash of the API version and format in which this watch sends objects. Watch events cache their encoding under this key.
     id: u64,
 }
 
@@ -222,7 +222,7 @@ pub(super) struct WatchBody {
     first: bool,
     ended: bool,
     bookmarks: bool,
-    /// Whether a bookmark marks where the initial events end.
+    /// Whether the watch sends a bookmark event to mark the end of its initial events.
     marks_initial_events: bool,
     deadline: Instant,
     timer: Pin<Box<Sleep>>,

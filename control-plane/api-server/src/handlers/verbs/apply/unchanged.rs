@@ -14,7 +14,7 @@ use crate::endpoints::Context;
 use crate::registry::Resource;
 use crate::storage::store::Revision;
 
-/// The capacity of the cache of no-op applies: it can remember at least this many, in at most 3 MB.
+/// The capacity of the cache of server-side applies that changed nothing. It can remember at least this many applies, in at most 3 MB.
 const APPLIES_LIMIT: usize = 14_000;
 
 /// A hash of everything that the merge of a server-side apply depends on, apart from the stored object.
