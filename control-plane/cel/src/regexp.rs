@@ -175,8 +175,9 @@ fn translated(pattern: &str) -> Result<(String, usize), RegexpError> {
     }
 }
 
-/// Parses a translated expression, and shrinks its alphabet if that helps. An expression that the translator accepted can fail only by
-/// being nested too deeply.
+/// Parses a regular expression that was translated to the `regex` crate's syntax. If it has large Unicode classes, it is made smaller by
+/// merging the characters that it treats alike, and the `Alphabet` for that is returned too. A translated expression can fail only by being
+/// nested too deeply.
 fn parse(translated: &str) -> Result<(Hir, Option<Alphabet>), RegexpError> {
     let expression = regex_syntax::parse(translated).map_err(|_| RegexpError::TooLarge)?;
     Ok(match Alphabet::of(&expression) {

@@ -9,8 +9,8 @@ pub trait Schema: Send + Sync {
     /// Returns the value's type and the schemas of its contents.
     fn shape(&self) -> Shape<'_>;
 
-    /// Returns the schema of a property by its JSON name (`kube-api`, not `kube__dash__api`). Only two kinds of schemas have properties:
-    /// those of objects, and those of maps whose entries CEL expressions can access like properties.
+    /// Returns the schema of the property `name`, which is the unescaped JSON name (`kube-api`, not `kube__dash__api`). Properties exist
+    /// only in the schemas of objects, and of maps whose entries CEL expressions can access with field syntax.
     fn property(&self, name: &str) -> Option<&dyn Schema>;
 
     /// Calls `call` with the name and schema of each property that is required and has no default.
@@ -210,7 +210,8 @@ fn is_text(schema: Option<&dyn Schema>) -> bool {
     schema.is_some_and(|schema| matches!(schema.shape(), Shape::String))
 }
 
-/// Returns whether the schema itself declares the fields that every resource has.
+/// Returns whether the schema itself declares the string fields that every Kubernetes object has: `kind`, `apiVersion`, `metadata.name` and
+/// `metadata.generateName`.
 fn describes_resource(schema: &dyn Schema) -> bool {
     let metadata = schema.property("metadata");
     is_text(schema.property("kind"))

@@ -90,9 +90,10 @@ pub struct Object<'s> {
 enum Fields<'s> {
     Schema(&'s dyn Schema),
     Declared(Arc<[(Arc<str>, Type<'s>)]>),
-    /// Any field name is allowed, and each field can have any type. The objects that a mutation applies are of this kind.
+    /// The CEL object type allows any field name, and each field can have any type. The objects that a MutatingAdmissionPolicy builds have
+    /// such a type.
     Any,
-    /// The fields of one JSON patch operation.
+    /// The CEL object type has the fields of a JSON patch operation.
     Patch,
 }
 
@@ -176,7 +177,7 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// Returns the type of an apply configuration that mutations construct: `Object`, `Object.spec` and so on.
+    /// Returns the CEL type `name` for an apply configuration that a MutatingAdmissionPolicy builds, such as `Object` or `Object.spec`.
     pub fn applied(name: &str) -> Type<'s> {
         Type::Object(Object {
             name: name.into(),
@@ -184,7 +185,7 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// Returns the type `JSONPatch`, of which mutations return a list.
+    /// Returns the CEL type `JSONPatch`. The expression of a JSON patch mutation in an admission policy returns a list of these.
     pub fn json_patch() -> Type<'s> {
         Type::Object(Object {
             name: "JSONPatch".into(),

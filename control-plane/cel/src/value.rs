@@ -54,7 +54,8 @@ pub enum Value<'v> {
     Library(Library<'v>),
     /// A message that a mutation constructs: `Object{…}` or `JSONPatch{…}`.
     Message(Arc<Message<'v>>),
-    /// The policy's variables, each evaluated when it is first used.
+    /// The value of `variables` in an admission policy's CEL expressions. Each of the policy's variables is evaluated when it is first
+    /// used.
     Variables,
     /// A JSON value whose schema declares no type. Expressions can only compare it.
     Unknown(Unknown<'v>),

@@ -3,7 +3,7 @@
 use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Type};
 use serde_json::json;
 
-/// Evaluates an expression, and returns its value or error in the table's notation.
+/// Evaluates a CEL expression, and returns the result as `expressions.txt` writes it: the value as text, or `!` followed by the error.
 fn outcome(expression: &str) -> String {
     let environment = Environment::new().variable("object", Type::Dyn);
     // Evaluated as others see it: by its text.

@@ -82,7 +82,7 @@ pub enum RawEvent {
     Applied { json: Bytes },
     /// The object is gone; `json` is its last state.
     Deleted { json: Bytes },
-    /// Everything that existed at the start has been delivered.
+    /// All objects that existed when the watch began have been delivered.
     Synced,
     /// The stream restarts because history was lost. The receiver must discard its state: all objects follow, then `Synced`.
     Restarted,

@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::Client;
 use crate::storage::{self, local};
 
-/// The annotations that the binder and the scheduler set on a claim, and set again on a recreated one.
+/// The annotations that the volume binder and the scheduler set on a PersistentVolumeClaim. They set them again if a deleted claim is
+/// recreated.
 const BINDING: [&str; 5] = [
     storage::BIND_COMPLETED,
     storage::BOUND_BY_CONTROLLER,
@@ -56,9 +57,9 @@ pub enum ClaimData {
     Retained { volume: String },
     /// The claim's local volume is being deleted, and the node is about to report whether it keeps the data.
     Deleting,
-    /// A node keeps the deleted local volume. `until` is in RFC 3339.
+    /// The deleted claim's local volume is kept on `node` until the time `until`, which is in RFC 3339 format.
     Kept { node: String, until: String },
-    /// The data may exist, but its PersistentVolume was deleted or given to another claim.
+    /// The deleted claim's data may still exist, but its PersistentVolume was deleted or given to another claim.
     Unavailable { volume: String },
     /// The volume was deleted with its data.
     Gone,

@@ -17,13 +17,13 @@ const CONSUMERS_LIMIT: usize = 256;
 /// Which ResourceClaim an entry of `spec.resourceClaims` stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimName<'a> {
-    /// The name of a claim that the user created.
+    /// The name of a ResourceClaim that the user created and that the pod's spec names directly.
     Given(&'a str),
     /// The name of a claim that was generated from a template. The pod must be its owner.
     Generated(&'a str),
     /// The claim has yet to be generated from a template.
     Pending,
-    /// The pod's status says that no claim is needed for this entry.
+    /// The pod's status says that this entry of `spec.resourceClaims` needs no ResourceClaim.
     Unneeded,
 }
 

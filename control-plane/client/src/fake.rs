@@ -19,7 +19,7 @@ type Key = (String, String, String, String);
 #[derive(Default)]
 pub struct Objects {
     by_key: RwLock<BTreeMap<Key, Arc<Value>>>,
-    /// The revision of the last change of each key, deleted ones included.
+    /// The revision at which each object in this fake reader last changed, including objects that were deleted.
     revisions: Mutex<BTreeMap<Key, u64>>,
     changes: Arc<AtomicU64>,
 }
@@ -110,7 +110,7 @@ impl ObjectReader for Objects {
 pub struct Calls(Mutex<Vec<(String, Value)>>);
 
 impl Calls {
-    /// Returns and clears the recorded writes.
+    /// Returns the path and body of each API request that this fake backend has recorded, and clears the record.
     pub fn take(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut self.0.lock())
     }

@@ -140,7 +140,8 @@ struct Shared<K> {
     store: RwLock<Store>,
     /// The LRU cache of parsed objects, keyed by the serial numbers of their entries.
     parsed: Mutex<Lru<u64, AnyArc>>,
-    /// The function that parses an object. It is a pointer so that it is compiled in the crate that started the informer (docs/adr/0002).
+    /// The function that parses an object's JSON. It is a function pointer so that the parser is compiled only in the crate that starts the
+    /// informer (docs/adr/0002).
     parse: fn(&[u8]) -> serde_json::Result<Arc<K>>,
     handlers: RwLock<Handlers<K>>,
     synced: watch::Sender<bool>,

@@ -52,7 +52,8 @@ impl<T: Ord + Clone> LabelIndex<T> {
         }
     }
 
-    /// Returns the objects that have the rarest of the `required` labels, or all objects of the namespace if none is required.
+    /// Returns the objects in `namespace` that may match a selector that requires the labels in `required`. These are the objects that have
+    /// the rarest of those labels, or all objects in the namespace if `required` is empty.
     pub fn candidates(&self, namespace: &str, required: &[Label<'_>]) -> impl Iterator<Item = &T> {
         self.bucket(self.rarest(namespace, required))
     }
@@ -95,7 +96,8 @@ pub struct SelectorIndex {
 }
 
 impl SelectorIndex {
-    /// Indexes `owner` by the labels that its selector requires. `required` is `None` if the owner was deleted or selects nothing.
+    /// Indexes `owner`, an object that has a label selector, by the labels that the selector requires. `required` holds those labels, or is
+    /// `None` if the owner was deleted or selects nothing.
     pub fn set(&mut self, owner: &ObjectKey, required: Option<&[Label<'_>]>) {
         if let Some((owner, hash)) = self.label_of.remove_entry(owner) {
             self.by_label.unlink(hash, &owner);

@@ -11,7 +11,7 @@ use crate::ObjectReader;
 /// A memoized value computed from the objects of `N` built-in kinds. Reading it costs a few atomic loads.
 pub struct Memoized<T, const N: usize> {
     changes: [Arc<AtomicU64>; N],
-    /// The cached value, with the change counters of the kinds at the time it was computed.
+    /// The memoized value, together with the change counter that each of its `N` input kinds had when it was computed.
     current: ArcSwap<([u64; N], T)>,
     preparing: Mutex<()>,
 }

@@ -16,17 +16,20 @@ use tokio::time::{Instant, sleep_until};
 
 /// The delays before a key that has failed is processed again.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
-/// The cap on delays, which come from user input. It is small enough to be added to the clock without overflow.
+/// The longest delay with which a key can be added to the work queue. Delays can come from user input, so they are capped to keep the
+/// addition to the current time from overflowing.
 const LONGEST_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 struct State<T> {
     metrics: Option<Arc<QueueMetrics>>,
     ready: VecDeque<(T, Option<Queued>)>,
-    /// The keys that need processing: all in `ready`, and those that were added while being processed.
+    /// The work queue's keys that need processing: those that wait for a worker, and those that were added again while a worker was
+    /// processing them.
     dirty: HashSet<T>,
     working: HashMap<T, Option<Working>>,
     delayed: BTreeMap<Timer, T>,
-    /// The timer of each key in `delayed`. A key has only one timer at a time.
+    /// For each key that is waiting in `delayed`, the timer that says when it is added to the work queue. A key has only one timer at a
+    /// time.
     timers: HashMap<T, Timer>,
     /// The time at which the work queue last made progress: a worker took a key, or a key was added while the queue was empty.
     moved: Instant,

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// The objects of one kind that changed after a revision.
 #[derive(Debug, Default)]
 pub struct ChangedObjects {
-    /// The value of the counter [`ObjectReader::changes`] up to which this list of changes is complete.
+    /// The revision up to which this list of changed objects is complete. It is a value of the counter [`ObjectReader::changes`].
     pub revision: u64,
     /// Whether the individual changes are no longer known, so that `objects` holds all existing objects, changed or not.
     pub is_full_list: bool,

@@ -45,7 +45,7 @@ pub enum ConfigError {
         #[source]
         cause: Box<Self>,
     },
-    /// The file that a field names cannot be used.
+    /// A field of the configuration names another file, and that file cannot be used.
     #[error("{field}: {cause}")]
     NamedFile {
         field: String,
@@ -204,7 +204,8 @@ pub fn decode_kind<T: DeserializeOwned>(
     decode(document)
 }
 
-/// A short digest by which masters compare a setting. Blank lines and comment lines do not count.
+/// Returns a short digest of a configuration's text, with which masters check that they have the same configuration. Blank lines and
+/// comment lines are ignored.
 pub fn fingerprint(text: &str) -> String {
     let lines = text.lines().map(str::trim_end);
     let lines: Vec<_> = lines

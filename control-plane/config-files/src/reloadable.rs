@@ -28,7 +28,7 @@ pub struct Reloadable<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     current: ArcSwap<T>,
-    /// The files from which `current` was parsed.
+    /// The configuration files from which the configuration in `current` was parsed.
     files: Mutex<Files>,
     source: Option<Source<T>>,
 }
@@ -112,7 +112,7 @@ impl<T: 'static> Reloadable<T> {
         format!("sha256:{}", hex::encode(digest(&SHA256, all.as_bytes())))
     }
 
-    /// Reloads the file when it changes, and reports to the check `name`. Never returns.
+    /// Reloads the configuration file whenever it changes, and reports errors to the health check `name`. Never returns.
     pub async fn watch(&self, health: &Health, name: &'static str) {
         self.watch_with(health, name, |_| {}).await;
     }

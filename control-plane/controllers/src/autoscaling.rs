@@ -140,7 +140,7 @@ impl Controller for Autoscaling {
     }
 }
 
-/// The decision that is made from the current replica count, before any metric is fetched.
+/// What an autoscaler decides from its target's current replica count, before it fetches any metric.
 #[derive(Debug, PartialEq, Eq)]
 enum Start {
     /// Scaling is disabled, because the target was manually scaled to zero.
@@ -402,9 +402,9 @@ impl Autoscaling {
         }
     }
 
-    /// Returns the pods that match the `selector` of the autoscaler's target. It fails if the selector is empty or invalid, or if another
-    /// autoscaler also selects these pods. The error holds the Event's reason, the condition's reason, the cause and the condition's
-    /// message.
+    /// Returns the pods that match `selector`, the pod selector of the autoscaler's target. It fails if the selector is empty or invalid,
+    /// or if another autoscaler also selects these pods. The error holds what is needed to report the failure in an Event and in a
+    /// condition: a reason for each, the cause, and the condition's message.
     fn pods_of(&self, key: &ObjectKey, selector: &str) -> Result<Vec<Arc<Pod>>, SelectorFailure> {
         if selector.is_empty() {
             let message = "the HPA target's scale is missing a selector";

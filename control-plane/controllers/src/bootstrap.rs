@@ -35,7 +35,7 @@ fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
 enum Expiry {
     Never,
     At(Timestamp),
-    /// The expiration is not a valid time. As in upstream, such a token counts as expired.
+    /// The bootstrap token's `expiration` is not a valid time. As in upstream, such a token counts as expired.
     Unreadable,
 }
 

@@ -40,8 +40,8 @@ pub(crate) struct Context {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Clock,
     pub(crate) options: Arc<Options>,
-    /// The rate of pod changes in the cluster, which all controllers share. It is measured from the moment when the first controller uses
-    /// batching.
+    /// The rate of pod changes in the cluster, which decides how long controllers delay their writes to batch them. All controllers share
+    /// one measurement, which starts when the first `Batcher` is created.
     pub(crate) churn: Arc<OnceLock<Arc<Churn>>>,
     /// The health checks of all controllers and their tasks.
     pub(crate) health: Health,

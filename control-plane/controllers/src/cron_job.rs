@@ -148,7 +148,7 @@ impl CronJobController {
             .record_for(cron_job, event_type, reason, message);
     }
 
-    /// Takes finished and vanished jobs off the list of active ones.
+    /// Removes the Jobs that have finished or no longer exist from the CronJob's `status.active`.
     async fn sync_active(&self, cron_job: &mut CronJob, jobs: &[Arc<Job>]) -> Outcome {
         let before = cron_job.clone();
         let status = cron_job.status.get_or_insert_default();

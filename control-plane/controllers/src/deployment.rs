@@ -73,8 +73,8 @@ fn selector(deployment: &Deployment) -> Outcome<Selector> {
     Selector::new(Some(&deployment.spec.selector))
 }
 
-/// The number of rolling update steps that can be taken without waiting for pod changes: scale up, scale down, and scale up into the freed
-/// room.
+/// The number of steps that a Deployment's rolling update can take without waiting for pods: scaling the new ReplicaSet up, scaling the old
+/// ones down, and scaling the new one up again into the capacity that this has freed.
 const STEPS_AT_ONCE: usize = 3;
 
 /// How long a new Deployment waits for a ReplicaSet that an earlier Deployment of the same name left behind to be orphaned or deleted.

@@ -35,8 +35,8 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// How long to wait for further dependents of a deleted owner to appear. Every resource has its own watch, so an owner's deletion may be
 /// seen before dependents that were created earlier.
 const DEPENDENTS_DELAY: Duration = Duration::from_millis(200);
-/// The size at which the map of settling owners is pruned of entries whose delay has passed. An owner is settling during the short delay
-/// after its deletion in which its dependents may still appear in the watches.
+/// The number of recently deleted owners that the garbage collector tracks before it drops those whose wait is over. It waits briefly after
+/// each owner's deletion, because the owner's dependents may still appear in the watches.
 const SETTLING_LIMIT: usize = 1000;
 
 /// Starts the garbage collector. Its queue holds UIDs.
@@ -71,9 +71,9 @@ struct GarbageCollector {
 /// The garbage collector's classification of one owner reference, which determines whether the dependent is kept or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hold {
-    /// The owner exists, so the dependent is kept.
+    /// The object that the owner reference names exists, so the garbage collector keeps the dependent.
     Solid,
-    /// The owner exists, but no watch would report its deletion.
+    /// The object that the owner reference names exists, but the garbage collector has no watch that would report its deletion.
     Unwatched,
     /// The owner is waiting for the dependent to be deleted first.
     Waiting,

@@ -97,8 +97,8 @@ fn is_managed_here(job: &Job) -> bool {
     managed_by.is_none_or(|name| name == OWN_NAME)
 }
 
-/// Returns whether the pod has this controller's finalizer although no job will account for it. `job` is the Job that has the name of the
-/// pod's owner, if any.
+/// Returns whether no Job will ever count this pod and remove its job tracking finalizer, because the pod has no owner or its Job is gone
+/// or finished. `job` is the Job that has the name of the pod's owner, if any.
 fn is_abandoned(pod: &Pod, job: Option<&Job>) -> bool {
     let Some(owner) = controller_of(pod) else {
         return true;
@@ -125,7 +125,8 @@ fn selector(job: &Job) -> Outcome<Selector> {
 #[derive(Default)]
 struct JobState {
     failures: FailureRecord,
-    /// Pods whose finalizer was removed but which the informer still shows with it.
+    /// The UIDs of the pods whose job tracking finalizer the controller has removed, but which the informer still shows with that
+    /// finalizer.
     released: BTreeSet<String>,
     /// The resourceVersion of the controller's last write of the job.
     written: u64,
@@ -141,7 +142,7 @@ struct JobController {
     memory: Mutex<HashMap<ObjectKey, (String, JobState)>>,
 }
 
-/// One reconciliation's view of a job.
+/// The working state of one reconciliation of a Job: the Job, its pods, and the counts and decisions computed so far.
 struct Sync {
     job: Job,
     pods: Vec<Arc<Pod>>,
@@ -212,7 +213,8 @@ impl JobController {
     }
 }
 
-/// The result of acting on a job: whether its conditions or times changed, and any failure to create or delete pods.
+/// The outcome of the actions in one sync of a Job: whether the Job's conditions or timestamps changed, and the error if pods could not be
+/// created or deleted.
 struct ConditionsAndFailure {
     changed: bool,
     failure: Option<crate::error::Error>,

@@ -40,8 +40,8 @@ use status::{Desired, Owner};
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// The maximum number of times that a Service's addresses are written again after another party has removed them.
 const MAX_REWRITES: u32 = 2;
-/// How long changes are batched before a reconciliation, per Service that the last reconciliation handled. With 5,000 Services, the total
-/// is one second.
+/// The time per Service for which the load balancer controller collects changes before it reconciles. It is multiplied by the number of
+/// Services in the last reconciliation, so 5,000 Services give one second.
 const BATCH_PER_SERVICE: Duration = Duration::from_micros(200);
 /// The name of the index of Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
@@ -118,17 +118,19 @@ fn revision(service: &Service) -> Option<u64> {
 struct LoadBalancers {
     context: Context,
     services: Informer<Service>,
-    /// The number of Services at the last reconciliation.
+    /// The number of Services that the load balancer controller handled in its last reconciliation.
     count: Arc<AtomicU32>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     metallb: MetalLb,
-    /// The UIDs of the Services that already got the Event saying that MetalLB is gone.
+    /// The UIDs of the Services that an uninstalled MetalLB left behind, and for which an Event has already reported that.
     abandoned: Mutex<HashSet<String>>,
     node_ports: NodePorts,
-    /// The warnings that applied at the last reconciliation and already have their Event, as the object's UID and the message.
+    /// The load balancer warnings that applied at the last reconciliation, and for which an Event was already recorded. Each is a pair of
+    /// an object's UID and the message.
     warned: Mutex<HashSet<(String, String)>>,
-    /// The controller's own writes that the informer may not show yet, by UID. Without them an assigned address would seem free.
+    /// The Services as the load balancer controller last wrote them, by UID, as long as the informer may not show those writes. Without
+    /// them, an address that was just assigned would seem free.
     written: Mutex<HashMap<String, Arc<Service>>>,
     /// The number of times that the controller has rewritten a Service's load balancer addresses after another party removed them, by
     /// Service UID.
@@ -288,7 +290,7 @@ impl LoadBalancers {
         holders
     }
 
-    /// Records one warning Event for each setting that was accepted but has no effect.
+    /// Records one warning Event for each setting of a LoadBalancer Service that the API accepted but that has no effect.
     fn warn(
         &self,
         services: &[&Arc<Service>],

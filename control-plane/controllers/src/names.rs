@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use crate::table::ROWS;
 
-/// The names of the controllers that are not in the table of controllers, because they run in the leader's API server instead.
+/// The names of the controllers that run inside the leader's API server, and so are not among those that this crate starts.
 const OUTSIDE_TABLE: [&str; 2] = [
     "clusterrole-aggregation-controller",
     "resourcequota-controller",

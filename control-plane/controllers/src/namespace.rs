@@ -28,8 +28,8 @@ use crate::support::Meta;
 use conditions::updated_conditions;
 
 const FINALIZER: &str = "kubernetes";
-/// The minimum delay before the last pass over a deleted namespace. Objects can still appear until all masters know of the deletion and the
-/// writes that they had admitted are stored.
+/// The minimum delay before the controller checks a deleted namespace for objects one last time. New objects can still appear until all
+/// masters know of the deletion, and the writes that they had already admitted are stored.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The minimum delay between two checks of whether a terminating namespace still contains objects.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
@@ -348,7 +348,8 @@ async fn delete_all(
     Ok(found)
 }
 
-/// Deletes with background propagation. The dependents are in the same namespace and are deleted anyway.
+/// Deletes the object or collection at `path` with background propagation. That is enough for a terminating namespace, because all
+/// dependents are in the same namespace and are deleted anyway.
 async fn delete(client: &Client, path: String) -> Result<(), Status> {
     let body = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
     let body = Bytes::from_static(body);

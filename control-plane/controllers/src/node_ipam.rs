@@ -170,8 +170,9 @@ impl NodeIpam {
         recorder.record_for(node, EventType::Normal, reason, message);
     }
 
-    /// Returns the cluster CIDRs, each with its index, from which a node still needs a podCIDR. `blocks` are the node's current podCIDRs. A
-    /// node that has podCIDRs only in an IP family that the cluster does not use needs none, because something else manages it.
+    /// Returns the cluster CIDRs from which a node still needs a podCIDR, each with its position in the list of cluster CIDRs. `blocks` are
+    /// the node's current podCIDRs. If none of those is in an IP family of the cluster, something else manages the node, and the result is
+    /// empty.
     fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
         let all = &self.context.options.cluster_cidrs;
         let has = |range: &AddressBlock| {

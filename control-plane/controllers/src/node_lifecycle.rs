@@ -117,7 +117,7 @@ struct NodeLifecycle {
     heartbeats: Arc<Heartbeats>,
     pods: Informer<Pod>,
     known: Mutex<HashMap<String, NodeHealth>>,
-    /// When a node of each zone was last tainted for eviction.
+    /// For each zone, the time at which one of its nodes last got a taint that evicts pods.
     last_eviction: Mutex<HashMap<String, Timestamp>>,
 }
 

@@ -82,7 +82,8 @@ impl std::str::FromStr for AddressBlock {
 pub struct SigningAuthority {
     pub certificate_pem: String,
     pub key_pem: String,
-    /// The chain that is appended to each certificate, for clients that trust only the previous CA. Usually empty.
+    /// The PEM certificate chain that is appended to each issued certificate after a CA rotation, for clients that trust only the previous
+    /// CA. It is usually empty.
     pub chain_pem: String,
 }
 

@@ -38,7 +38,7 @@ const FINISHED: &str = "finished";
 /// The time since which each node has been missing, by node name.
 type Missing = Arc<Mutex<HashMap<String, Timestamp>>>;
 
-/// Returns the work queue key that stands for all finished pods together.
+/// Returns the one work queue key under which the pod garbage collector handles all finished pods.
 fn finished_key() -> ObjectKey {
     ObjectKey::default()
 }
@@ -110,8 +110,8 @@ fn is_unreachable(node: &Node) -> bool {
         .any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
 }
 
-/// Returns the time by which a self-fencing node has certainly terminated the pod: the latest start of the termination, plus the pod's
-/// grace period.
+/// Returns the time by which an unreachable node that fences itself has certainly terminated the pod. That is the latest time at which the
+/// node's agent starts to terminate the pod, plus the pod's grace period.
 fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
     let mut all = taints(node).iter().filter(|_| is_fencing(node));
     let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;

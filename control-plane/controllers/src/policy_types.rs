@@ -106,7 +106,8 @@ impl PolicyTypes {
         work.await.map_err(Status::internal_error)
     }
 
-    /// Returns the types that the rules name. The types of an unavailable API are left out, so that the policy still gets its status.
+    /// Returns the API types that an admission policy's match `rules` name. The types of an unavailable API are left out, so that the
+    /// policy still gets its status.
     async fn types(&self, rules: &[NamedRuleWithOperations]) -> BTreeSet<TypeName> {
         let versions: BTreeSet<(String, String)> = rules
             .iter()

@@ -141,8 +141,8 @@ impl<K: Replicated> ReplicaController<K> {
         Ok((active, terminating))
     }
 
-    /// Returns the pods of all owners that share this owner's own controller, such as all ReplicaSets of one Deployment. The result is
-    /// empty if the owner has no controller.
+    /// Returns the pods of `owner` and of its siblings, which are the objects that have the same controller, such as all ReplicaSets of one
+    /// Deployment. The result is empty if `owner` has no controller.
     fn related_pods(&self, owner: &K) -> Vec<Arc<PodSummary>> {
         let siblings = controller_of(owner).map(|higher| self.owners.by_owner(&higher.uid));
         let siblings = siblings.into_iter().flatten();

@@ -16,7 +16,8 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
 use crate::support::Meta;
 
-/// The well-known runtimes, each as the RuntimeClass name from its documentation, its handler, and the label of the nodes that have it.
+/// The container runtimes for which a RuntimeClass is created. Each entry holds the class name that the runtime's documentation uses, the
+/// handler name, and the label of the nodes that have the runtime.
 const CLASSES: [(&str, &str, &str); 4] = [
     ("crun", "crun", "runtime.xebec.io/crun"),
     ("gvisor", "runsc", "runtime.xebec.io/runsc"),

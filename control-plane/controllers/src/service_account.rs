@@ -102,7 +102,7 @@ impl Controller for ServiceAccounts {
     }
 }
 
-/// Whether things may still be created in the namespace.
+/// Returns whether the namespace exists and is not terminating, so that objects can be created in it.
 pub(crate) fn is_active_namespace(namespace: Option<&Namespace>) -> bool {
     namespace.is_some_and(|namespace| {
         let phase = namespace.status.as_ref().and_then(|s| s.phase.as_deref());

@@ -35,7 +35,8 @@ use crate::support::{
 use identity::ordinal;
 use plan::{Action, Revisions};
 
-/// The retry interval while a new pod waits for the claim of its predecessor to be deleted.
+/// The retry interval while a StatefulSet's new pod waits for the deletion of a PersistentVolumeClaim that belonged to the previous pod of
+/// the same name.
 const STALE_CLAIM_RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

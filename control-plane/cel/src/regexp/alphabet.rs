@@ -14,11 +14,11 @@ use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Re
 const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
 /// The first code point after the UTF-16 surrogate range.
 const AFTER_SURROGATES: u32 = 0xE000;
-/// The number of non-ASCII ranges that a character class in a regular expression must have for an optimization to be worthwhile. The
-/// optimization replaces each group of characters that the expression cannot distinguish by one representative.
+/// The number of non-ASCII ranges from which a character class counts as large. A regular expression with a large class is optimized by
+/// replacing each group of characters that it cannot distinguish with one representative.
 const MANY_RANGES: usize = 8;
-/// The maximum number of distinct non-ASCII characters and character classes in an expression for which a reduced alphabet is built. The
-/// work of building it grows with their number times the number of their ranges.
+/// The maximum number of distinct non-ASCII characters and character classes in a regular expression that is optimized by merging the
+/// characters that it treats alike. The work of that optimization grows with their number times the number of their ranges.
 const MAX_SETS: usize = 512;
 
 /// A set of non-ASCII characters, as half-open ranges of code points.
@@ -28,8 +28,8 @@ type Set = Vec<(u32, u32)>;
 /// expression treats alike.
 #[derive(Debug)]
 pub(super) struct Alphabet {
-    /// The ranges of consecutive characters that are all replaced by the same representative character, in ascending order. Each entry
-    /// holds the range's first code point and its representative.
+    /// The table that maps each character to a representative of all characters that the regular expression treats alike. Each entry holds
+    /// the first code point of a range and that range's representative. The entries are in ascending order.
     runs: Box<[(u32, char)]>,
 }
 
@@ -78,7 +78,7 @@ impl Alphabet {
         size_of_val(&*self.runs)
     }
 
-    /// Returns the index in `runs` of the range of code points that contains the non-ASCII code point `code`.
+    /// Returns the index in the table `runs` of the character range that contains `code`, a non-ASCII code point.
     fn run(&self, code: u32) -> usize {
         self.runs.partition_point(|(start, _)| *start <= code) - 1
     }
@@ -136,7 +136,7 @@ impl Alphabet {
     }
 }
 
-/// Returns the UTF-8 length class of a non-ASCII code point, as an index into [`WIDTHS`].
+/// Returns the index into [`WIDTHS`] for a non-ASCII code point: 0, 1 or 2 if it takes two, three or four bytes in UTF-8.
 fn width(code: u32) -> usize {
     WIDTHS.partition_point(|first| *first <= code) - 1
 }

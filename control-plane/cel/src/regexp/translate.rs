@@ -7,12 +7,12 @@ use regex::escape;
 
 /// The maximum count of a repetition, as in Go.
 const MAX_REPEAT: u32 = 1000;
-/// The cost, in steps, that is charged for parsing each byte of a pattern. `STEPS_PER_NAMED_CLASS` is the cost of a Unicode class such as
-/// `\pL`, which has hundreds of ranges.
+/// The cost, in CEL evaluation steps, of parsing one byte of a regular expression. `STEPS_PER_NAMED_CLASS` is the cost of parsing a Unicode
+/// class such as `\pL`, which has hundreds of ranges.
 const STEPS_PER_BYTE: usize = 16;
 const STEPS_PER_NAMED_CLASS: usize = 20_000;
-/// The steps charged for case-folding a class that may contain all of Unicode. Case-insensitive matching looks up every character of a
-/// class.
+/// The cost, in CEL evaluation steps, of making a regular expression's character class case-insensitive if that class may contain all of
+/// Unicode. It is high because every character of the class is looked up.
 const STEPS_TO_FOLD_ALL: usize = 600_000;
 
 /// Translates a regular expression from Go's syntax to that of the `regex` crate. Also returns the cost of parsing it, in steps.
@@ -29,8 +29,8 @@ struct Translator<'p> {
     rest: Chars<'p>,
     out: String,
     open: usize,
-    /// The preceding element, which determines whether a repetition may follow: nothing, something repeatable, or a repetition with its
-    /// text.
+    /// What came last in the regular expression: nothing, an element that can be repeated, or a repetition operator. This decides whether a
+    /// repetition operator may follow.
     last: Last<'p>,
     /// The names of the character classes that the pattern has used so far and that were found to exist, so that each is checked only once.
     known: HashSet<&'p str>,
@@ -102,7 +102,8 @@ impl<'p> Translator<'p> {
         self.last = Last::Something;
     }
 
-    /// Adds `steps` to the cost for case-folding a character class, if the case-insensitive flag has occurred in the regular expression.
+    /// Adds `steps`, the cost of making a character class case-insensitive, to the cost of parsing the regular expression. It does nothing
+    /// unless the flag `i` has occurred in the expression.
     fn may_fold(&mut self, steps: usize) {
         self.steps += usize::from(self.ignores_case) * steps;
     }
@@ -113,8 +114,8 @@ impl<'p> Translator<'p> {
         self.push(&escaped);
     }
 
-    /// Translates a repetition operator such as `*` or `{2,3}`. It takes the first `length` bytes of `here`, the rest of the pattern, and
-    /// `operator` is the text to output for it.
+    /// Translates a repetition operator of a regular expression, such as `*` or `{2,3}`. `here` is the rest of the pattern, and its first
+    /// `length` bytes are the operator. `operator` is the text to output in its place.
     fn repeat(&mut self, here: &'p str, length: usize, operator: &str) -> TranslateResult {
         let lazy = here[length..].starts_with('?');
         let text = &here[..length + usize::from(lazy)];
@@ -236,7 +237,8 @@ impl<'p> Translator<'p> {
         Ok(())
     }
 
-    /// Translates an escape that may also appear in a class: a single character or a Unicode class.
+    /// Translates an escape sequence of a regular expression that is valid both inside and outside a character class: a single character
+    /// such as `\n`, or a Unicode class such as `\pL`.
     fn escaped(&mut self, here: &'p str, c: char) -> Result<String, String> {
         let invalid = |end: usize| problem("invalid escape sequence", &here[..end.min(here.len())]);
         match c {
@@ -308,7 +310,8 @@ impl<'p> Translator<'p> {
         Ok(translated)
     }
 
-    /// Returns whether a character class called `name` exists. It finds out by parsing `used`, a regular expression that uses the class.
+    /// Returns whether a character class called `name` exists. It finds out by trying to parse `used`, a regular expression that refers to
+    /// that class.
     fn knows(&mut self, name: &'p str, used: &str) -> bool {
         let known = self.known.contains(name) || regex_syntax::parse(used).is_ok();
         if known {
@@ -362,7 +365,7 @@ impl<'p> Translator<'p> {
         }
     }
 
-    /// Translates one character of a class, or a range of characters.
+    /// Translates one item of a regular expression's character class: a single character, or a range such as `a-z`.
     fn range(&mut self, at: &'p str, c: char) -> TranslateResult {
         let low = self.class_character(at, c)?;
         self.out.push_str(&low);
@@ -398,12 +401,12 @@ impl<'p> Translator<'p> {
     }
 }
 
-/// Writes a character so that it is literal both inside and outside a class.
+/// Formats a code point as the regular expression escape `\x{HEX}`, which matches that character both inside and outside a character class.
 fn character(code: u32) -> String {
     format!("\\x{{{code:x}}}")
 }
 
-/// Parses a literal that [`character`] wrote, and returns its code point.
+/// Parses a regular expression escape of the form `\x{HEX}`, as [`character`] writes it, and returns its code point.
 fn code(text: &str) -> Option<u32> {
     u32::from_str_radix(text.strip_prefix("\\x{")?.strip_suffix('}')?, 16).ok()
 }

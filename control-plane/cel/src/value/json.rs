@@ -183,7 +183,7 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, tracker: 
 /// allows half a million values.
 const STEPS_FOR_JSON: usize = 40;
 
-/// Charges the tracker for JSON that is about to be copied.
+/// Charges `tracker` the CEL evaluation steps for copying `json`, before it is copied.
 fn count(json: &Json, tracker: &mut CostTracker) -> Result<(), Error> {
     tracker.step(STEPS_FOR_JSON)?;
     match json {

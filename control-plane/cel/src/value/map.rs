@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::names::{escape, unescape};
 use crate::schema::{Schema, Shape, property};
 
-/// A map, or an object.
+/// A CEL value that is a map or an object: either borrowed JSON, or entries that an expression has built.
 #[derive(Clone)]
 pub enum Map<'v> {
     #[doc(hidden)]
@@ -28,7 +28,7 @@ pub(crate) type OwnedMap<'v> = IndexMap<Key, Value<'v>>;
 pub struct Entries<'v> {
     entries: OwnedMap<'v>,
     pub(crate) depth: u32,
-    /// The value returned for every key that has no entry.
+    /// The value that a lookup in this CEL map returns for a missing key, if the map has such a default.
     default: Option<Value<'v>>,
 }
 
@@ -180,7 +180,7 @@ impl<'v> Map<'v> {
         }
     }
 
-    /// The keys that expressions see, in the order of the map.
+    /// Returns the keys of this map or object that are visible to CEL expressions, in their stored order.
     pub(crate) fn keys(&self) -> Vec<Value<'v>> {
         match self {
             Map::Owned(entries) => entries.keys().map(Key::value).collect(),

@@ -87,7 +87,7 @@ impl Timestamp {
         Timestamp::checked(whole, offset).ok()
     }
 
-    /// Nanoseconds since 1970.
+    /// Returns the timestamp as nanoseconds since the Unix epoch.
     pub(crate) fn instant(&self) -> i128 {
         i128::from(self.seconds) * SECOND + i128::from(self.nanoseconds)
     }
@@ -197,7 +197,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     i64::try_from(component_helpers::parse_duration(text).ok()?.as_nanos()).ok()
 }
 
-/// Parses a duration in any form that `format: duration` allows into nanoseconds.
+/// Parses a duration into nanoseconds. It accepts every form that an OpenAPI string with `format: duration` may have.
 pub(crate) fn parse_worded_duration(text: &str) -> Option<i64> {
     i64::try_from(component_helpers::parse_strfmt_duration(text)?.as_nanos()).ok()
 }

@@ -92,7 +92,7 @@ impl Informers {
         }
     }
 
-    /// Ends every stream; the informers keep their last state, and drop their callbacks.
+    /// Ends the watches of all informers. The informers keep their last state, and drop their event handlers.
     pub fn stop(&self) {
         self.tasks.lock().abort_all();
     }

@@ -53,9 +53,9 @@ impl PartialMetadata {
     }
 }
 
-/// One version of one object.
+/// An object in an informer's cache, at one resourceVersion.
 pub(super) struct Entry {
-    /// A serial number that is unique among all versions of all objects in the store.
+    /// A number that identifies this version of the object among all entries in the informer's cache.
     pub serial: u64,
     slot: Slot,
     pub metadata: Arc<PartialMetadata>,
@@ -66,7 +66,7 @@ pub(super) struct Entry {
     pub summary: OnceLock<AnyArc>,
 }
 
-/// An object's position in the store, by which indexes refer to it.
+/// An object's position in an informer's cache. The informer's indexes refer to objects by this number.
 type Slot = u32;
 
 #[derive(Default)]
@@ -163,7 +163,7 @@ impl Store {
         entry
     }
 
-    /// Removes an entry, which must already have been removed from all named indexes.
+    /// Removes an object from the informer's cache. The caller must already have removed it from all named indexes.
     pub fn remove(&mut self, entry: &Entry) {
         self.unlink(entry);
         self.slots[entry.slot as usize] = None;

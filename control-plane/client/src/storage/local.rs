@@ -10,9 +10,9 @@ use crate::ObjectKey;
 pub const DRIVER: &str = "local.xebec.io";
 /// The node label that a local volume's node affinity uses to select the volume's node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
-/// A Node annotation with the number of bytes that are available for new volumes.
+/// A Node annotation with the number of bytes that are available on the node for new local volumes.
 pub const CAPACITY: &str = "local.xebec.io/room";
-/// A Node annotation that lists the volumes that a pod has used, as comma-separated `HANDLE=NAMESPACE/CLAIM`.
+/// A Node annotation that lists the node's local volumes that have been used by any pod, as comma-separated `HANDLE=NAMESPACE/CLAIM`.
 pub const USED: &str = "local.xebec.io/used-volumes";
 /// A Node annotation that lists the deleted volumes that the node keeps, as comma-separated `NAMESPACE/CLAIM/UID=UNTIL`.
 pub const KEPT: &str = "local.xebec.io/kept-volumes";
@@ -35,7 +35,7 @@ fn entries<'a>(node: &'a Node, name: &'a str) -> impl Iterator<Item = (&'a str, 
     all.split(',').filter_map(|entry| entry.split_once('='))
 }
 
-/// Returns whether the node has the volume `handle` and a pod has used it.
+/// Returns whether the Node reports that it has the local volume with the CSI handle `handle`, and that a pod has used that volume.
 pub fn has_used(node: &Node, handle: &str) -> bool {
     entries(node, USED).any(|(known, _)| known == handle)
 }

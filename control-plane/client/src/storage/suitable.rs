@@ -30,9 +30,9 @@ pub enum VolumeMismatch<'a> {
 /// The volumes that a claim may be bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MatchingVolumes<V> {
-    /// A volume is reserved for the claim, which may bind to no other.
+    /// This PersistentVolume is reserved for the claim, so the claim may not bind to any other volume.
     Reserved(V),
-    /// The matching unclaimed volumes, smallest first.
+    /// The unclaimed PersistentVolumes that match the claim, smallest first.
     Free(Vec<V>),
 }
 

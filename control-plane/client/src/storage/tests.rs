@@ -19,7 +19,7 @@ fn volume(name: &str, change: Value) -> PersistentVolume {
     serde_json::from_value(volume).expect("a volume")
 }
 
-/// Returns the names of the matching volumes, best first, labelled as `free` or `reserved`.
+/// Returns the word `free` or `reserved`, followed by the names of the `volumes` that match `claim`, best first.
 fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String {
     let suitable = suitable(claim, volumes);
     let names = suitable.candidates().iter();

@@ -135,8 +135,8 @@ pub(super) fn by_value(
     Ok(rounded_up(ratio * ready as f64))
 }
 
-/// Returns the number of replicas at which `value` divided by the replicas equals `target`, and the current value per replica. `running` is
-/// the current number of replicas.
+/// Computes the replicas for an autoscaler metric whose `target` is an average per replica. `value` is the metric's total, and `running` is
+/// the current number of replicas. Returns the desired number of replicas and the current value per replica.
 pub(super) fn by_share(
     calculator: &ReplicaCalculator,
     running: i32,

@@ -17,7 +17,7 @@ use super::target::Kinds;
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// The metric's name in conditions and events.
+    /// The name under which the metric appears in the autoscaler's conditions and Events.
     pub(super) metric: String,
     pub(super) status: MetricStatus,
 }
@@ -28,7 +28,7 @@ pub(super) struct Failure {
     /// The reason that is reported in the autoscaler's `ScalingActive` condition and in the Event, such as `InvalidMetricSourceType`.
     pub(super) reason: &'static str,
     pub(super) why: String,
-    /// The message that the reconciliation reports for this failure.
+    /// The message that the autoscaler's reconciliation reports when this metric cannot be evaluated.
     pub(super) summary: String,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Evaluation<'a> {
     pub(super) calculator: ReplicaCalculator<'a>,
     /// The selector of the target's pods.
     pub(super) selector: &'a str,
-    /// The number of replicas that currently exist.
+    /// The number of replicas that the autoscaler's target currently has.
     pub(super) running: i32,
 }
 

@@ -6,7 +6,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 /// The number of replicas to which an autoscaler without a `behavior` may always scale up in one step. Beyond it, it may at most double.
 const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
-/// A replica count, or a change of that count, with its time.
+/// An entry in an autoscaler's history, with its time: either a recommended replica count, or a number of replicas that were added or
+/// removed.
 type Event = (i32, Timestamp);
 
 /// The recent recommendations and scale events of one autoscaler.
@@ -36,16 +37,18 @@ pub(super) type ConditionReason = (&'static str, &'static str);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
-    /// The condition reason that says whether stabilization changed the recommendation.
+    /// The reason and message for the autoscaler's condition that says whether the stabilization window changed the recommended replica
+    /// count.
     pub(super) stabilized: ConditionReason,
-    /// Whether a limit changed the recommendation, and the condition reason.
+    /// Whether a scaling limit changed the recommended replica count, with the reason and message for the autoscaler's `ScalingLimited`
+    /// condition.
     pub(super) limited: (bool, ConditionReason),
 }
 
 impl NormalizedReplicas {
-    /// Builds the result from three replica counts: the count that the metrics `recommended`, the count after stabilization (`stable`), and
-    /// the count after the scaling limits (`replicas`). `held_back` is the condition reason that applies if stabilization changed the
-    /// count, and `why` is the reason that applies if the limits changed it.
+    /// Builds an autoscaler's scaling decision from three replica counts: the one that the metrics `recommended`, the one after
+    /// stabilization (`stable`), and the one after the scaling limits (`replicas`). `held_back` is the condition reason to report if
+    /// stabilization changed the count, and `why` is the one to report for the limits.
     fn new(
         recommended: i32,
         (stable, held_back): (i32, ConditionReason),

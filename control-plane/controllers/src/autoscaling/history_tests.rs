@@ -17,8 +17,8 @@ fn bounds(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Bounds<'_> {
     }
 }
 
-/// Applies each recommendation at its time, beginning with `start` replicas, and asserts the resulting replicas and the reason why they
-/// were limited.
+/// Feeds replica recommendations, given as pairs of a time in seconds and a count, to an autoscaler with this `behavior` that starts at
+/// `start` replicas. Asserts the replica count after each, and the reason why it was limited.
 fn check(behavior: Value, start: i32, recommended: &[(i64, i32)], expect: &[(i32, &str)]) {
     let behavior: Option<HorizontalPodAutoscalerBehavior> =
         serde_json::from_value(behavior).expect("a behavior");

@@ -1,4 +1,4 @@
-//! The controller's own Prometheus metrics.
+//! The Prometheus metrics that the HorizontalPodAutoscaler controller exports about its own work.
 //!
 //! Upstream: `pkg/controller/podautoscaler/monitor`.
 

@@ -17,7 +17,7 @@ pub(super) const ACTIVE: &str = "ScalingActive";
 pub(super) const LIMITED: &str = "ScalingLimited";
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
-/// An autoscaler's status as a reconciliation builds it. It is written only if it has changed.
+/// The status of a HorizontalPodAutoscaler while a reconciliation builds it. It is written to the API only if it has changed.
 pub(super) struct Report {
     scaler: Arc<HorizontalPodAutoscaler>,
     status: HorizontalPodAutoscalerStatus,
@@ -107,7 +107,7 @@ impl Report {
         }
     }
 
-    /// Returns the autoscaler with the status as it is now.
+    /// Returns a copy of the autoscaler with the status that this reconciliation has built so far.
     pub(super) fn object(&self) -> HorizontalPodAutoscaler {
         HorizontalPodAutoscaler {
             status: Some(self.status.clone()),
@@ -115,8 +115,8 @@ impl Report {
         }
     }
 
-    /// Replaces the report's copy of the autoscaler with `written`, the API's response to an intermediate write of [`Self::object`]. The
-    /// final status write then has the current resourceVersion, and does not conflict with that write.
+    /// Continues with `written`, the autoscaler that the API returned when [`Self::object`] was written in the middle of a reconciliation.
+    /// The final status write then has the current resourceVersion, and does not conflict with that earlier write.
     pub(super) fn continue_from(&mut self, written: HorizontalPodAutoscaler) {
         self.scaler = Arc::new(written);
     }

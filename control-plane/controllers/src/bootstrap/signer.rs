@@ -107,7 +107,8 @@ fn signing_token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     good.then_some((id, key))
 }
 
-/// A compact JWS (HS256) without its content, as RFC 7515's appendix F describes.
+/// Signs `content` with the bootstrap token that consists of `id` and `secret`. Returns a compact JWS (HS256) with the content left out, as
+/// appendix F of RFC 7515 describes.
 fn detached_signature(content: &str, id: &str, secret: &str) -> String {
     // An id is six letters or digits: nothing in it needs escaping.
     let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{id}"}}"#));

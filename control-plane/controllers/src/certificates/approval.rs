@@ -48,8 +48,8 @@ const BOOTSTRAPPERS: &str = "system:bootstrappers";
 /// The interval at which a certificate request is checked again while its node name is reserved for another machine, which has got a
 /// certificate but has not registered yet.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
-/// The user as which the approvers read other objects. It is the identity of upstream's informers, which may list everything, whereas the
-/// approvers' own roles cover only certificate signing requests.
+/// The user name under which the controllers that approve CertificateSigningRequests read other objects. Upstream's informers use this
+/// identity, which may list everything. The controllers' own roles cover only CertificateSigningRequests.
 const READER: &str = "system:kube-controller-manager";
 
 pub(crate) fn start_client(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -89,8 +89,8 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     })
 }
 
-/// Returns whether this change of a Node may allow a pending certificate signing request to be approved, because the Node was deleted or
-/// its labels or claimed names changed.
+/// Returns whether this change of a Node may allow a pending CertificateSigningRequest to be approved. That is the case if the Node was
+/// deleted, or if its labels or the names and addresses that it claims have changed.
 fn may_free_names(change: &Change<Node>) -> bool {
     match change {
         Change::Applied { old, new } => old.as_ref().is_some_and(|old| {

@@ -23,7 +23,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(60);
 /// The machine that requests a certificate for a node name.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Requester<'a> {
-    /// The public key whose possession the requester has proven.
+    /// The public key of the requesting machine, if it has signed its certificate request with the matching private key.
     pub(super) key: Option<&'a str>,
     /// Whether the requester is renewing its certificate, that is, it authenticated with a certificate for the node name that it requests.
     pub(super) renews: bool,
@@ -37,7 +37,8 @@ pub(super) enum Decision {
     Deny,
 }
 
-/// Returns the public key that signed the request, or `None` if the signature is missing or invalid.
+/// Returns the machine's public key from an annotation of the CertificateSigningRequest, if another annotation holds a valid signature of
+/// the request by that key. Returns `None` if the signature is missing or invalid.
 pub(super) fn proven_key(request: &CertificateSigningRequest) -> Option<&str> {
     let key = request.annotation(KEY)?;
     let signature = hex::decode(request.annotation(SIGNATURE)?).ok()?;

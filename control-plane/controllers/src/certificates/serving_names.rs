@@ -28,7 +28,7 @@ const API_NAMES: [&str; 5] = [
     "::1",
 ];
 
-/// The existing owner of a name that a node has requested for its serving certificate.
+/// The party that already owns a DNS name or IP address that a node has requested for its serving certificate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Owner {
     #[error("the API")]

@@ -33,10 +33,10 @@ use crate::options::SigningAuthority;
 
 /// The minimum lifetime of an issued certificate.
 const SHORTEST: Duration = Duration::from_secs(600);
-/// How far a new certificate is backdated, so that machines whose clocks are behind still accept it.
+/// The minimum time by which a new certificate is backdated, so that machines whose clocks are behind still accept it.
 const BACKDATE: SignedDuration = SignedDuration::from_secs(300);
-/// The lifetime below which a certificate counts as short-lived. The expiry of other certificates is moved earlier by [`BACKDATE`], but
-/// that of a short-lived one is not.
+/// The lifetime below which an issued certificate counts as short-lived and expires after its full lifetime. A certificate with a longer
+/// lifetime expires [`BACKDATE`] earlier than requested.
 const SHORT: Duration = Duration::from_secs(8 * 3600);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -255,7 +255,8 @@ mod tests {
         }
     }
 
-    /// Returns a request whose subject has two groups, with an extension that the signer does not know.
+    /// Returns a DER-encoded certificate signing request. Its subject has two groups, and it has an X.509 extension that the signer does
+    /// not know.
     fn request(key: &KeyPair) -> Vec<u8> {
         let mut params = CertificateParams::default();
         let name = &mut params.distinguished_name;

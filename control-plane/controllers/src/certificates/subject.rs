@@ -14,11 +14,11 @@ const PRINTABLE_STRING: u8 = 0x13;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 
-/// The last OID components, below 2.5.4, of a certificate subject's attributes, in the order in which the Go language's library writes
-/// them: country, province, locality, street, postal code, organization and organizational unit.
+/// The certificate subject attributes that can have several values, in the order in which Go's X.509 library writes them: country,
+/// province, locality, street, postal code, organization and organizational unit. Each is given as the `N` in its OID `2.5.4.N`.
 const REPEATED: [u8; 7] = [6, 8, 7, 9, 17, 10, 11];
-/// The last numbers of the OIDs of the certificate subject attributes that have a single value: common name and serial number. If a subject
-/// repeats one of them, Go's X.509 parser uses the last value.
+/// The certificate subject attributes that can have only one value: common name (OID 2.5.4.3) and serial number (2.5.4.5). Each is given as
+/// the last component of its OID. If a subject repeats one of them, Go's X.509 parser uses the last value.
 const SINGLE: [u8; 2] = [3, 5];
 /// The position of the subject in a `TBSCertificate` of version 3 (RFC 5280, 4.1).
 const SUBJECT_FIELD: usize = 5;
@@ -69,7 +69,7 @@ pub(super) fn replace(
     ))
 }
 
-/// The elements of a sequence, each with its tag and length.
+/// Splits a DER-encoded `SEQUENCE` into its elements. Each returned element includes its tag and length.
 fn elements(sequence: &[u8]) -> Result<Vec<&[u8]>, Error> {
     let malformed = |_| Error::CouldNotParseCertificate;
     let mut rest = Any::from_der(sequence).map_err(malformed)?.1.data;

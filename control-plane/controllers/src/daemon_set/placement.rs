@@ -14,9 +14,9 @@ const NAME_FIELD: &str = "metadata.name";
 /// Whether a daemon set's pod should run on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Placement {
-    /// The node should run a pod.
+    /// The node should run a pod of the DaemonSet.
     Run,
-    /// The node gets no new pod, but an existing one may stay.
+    /// The node gets no new pod of the DaemonSet, but an existing one may stay.
     Keep,
     /// The node must not run a pod of the DaemonSet.
     Avoid,

@@ -117,11 +117,11 @@ pub(super) fn plan(
     plan.limited()
 }
 
-/// Returns those of a node's `running` DaemonSet pods that should be deleted during a rolling update with `maxSurge`. Pods with `hash` are
-/// new, and all others are old.
+/// Returns which of a DaemonSet's `running` pods on one node to delete during a rolling update with `maxSurge`. Pods whose template hash is
+/// `hash` are up to date, and the others are outdated.
 ///
-/// The oldest new pod and the oldest old pod are kept. That old pod is returned too once the new one is available. It is also returned if a
-/// new pod exists and the old one is not ready, because it may hold a host port that the new pod is waiting for.
+/// Only the oldest pod of each group is kept. The outdated one is deleted too once the up-to-date one is available. It is also deleted if
+/// it is not ready and an up-to-date pod exists, because it may hold a host port that this pod is waiting for.
 fn surplus_while_surging<'a>(
     running: Vec<&'a Arc<Pod>>,
     hash: &str,

@@ -47,7 +47,8 @@ pub(super) fn allows_surge(set: &DaemonSet) -> bool {
     is_rolling(set) && limits(set, 100).is_ok_and(|(surge, _)| surge > 0)
 }
 
-/// A node's updated pod and its outdated pod, not counting terminating pods. A node has a `Pair` only if it has at most one of each.
+/// A DaemonSet's up-to-date pod and its outdated pod on one node, ignoring terminating pods. A node with more than one of either has no
+/// `Pair`.
 struct Pair<'a> {
     new: Option<&'a Arc<Pod>>,
     old: Option<&'a Arc<Pod>>,

@@ -101,7 +101,8 @@ pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
     }
 }
 
-/// Returns the next size of the new ReplicaSet, given the total size of all sets and its own current size.
+/// Returns the number of replicas to which a Deployment's new ReplicaSet is scaled next. `own` is that ReplicaSet's current size, and
+/// `total` is the size of all the Deployment's ReplicaSets together.
 pub(super) fn new_replicas(deployment: &Deployment, total: i32, own: i32) -> Outcome<i32> {
     let wanted = wanted(deployment);
     if Strategy::of(deployment) == Strategy::Recreate {

@@ -80,8 +80,8 @@ mod tests {
         from_value(json!({"metadata": {}, "status": status})).expect("a ReplicaSet")
     }
 
-    /// Runs the test steps, and returns for each the computed Deployment status, and the generation and condition reasons that clients see
-    /// at that point.
+    /// Runs the test's `steps` on a Deployment. For each step, returns the status that the controller computed, and a text with the
+    /// generation and the condition reasons that clients see in the stored status.
     fn history(steps: &[Step], batches: bool) -> Vec<(DeploymentStatus, String)> {
         let spec =
             json!({"replicas": 2, "selector": {}, "template": {}, "progressDeadlineSeconds": 10});

@@ -17,7 +17,7 @@ const COMPLETE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
-/// Whether computing a status reassesses the rollout's progress or keeps the existing assessment.
+/// Whether the computation of a Deployment's status evaluates the rollout's progress again, or keeps the previous result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Estimate,

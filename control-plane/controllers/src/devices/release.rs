@@ -141,10 +141,11 @@ impl Release {
     }
 }
 
-/// Returns whether the claim must lose its allocation and its finalizer, given that `remaining` of its consumers still need it.
+/// Returns whether the ResourceClaim must be deallocated and lose its finalizer. `remaining` is the number of its consumers that still need
+/// it.
 ///
-/// An allocation without the finalizer is kept, because the scheduler did not make it. An allocation that has no consumer yet is kept for a
-/// future pod, unless the claim is being deleted.
+/// A claim without the finalizer stays allocated, because the scheduler did not allocate it. A claim that has no consumer yet stays
+/// allocated for a future pod, unless it is being deleted.
 fn ends_allocation(claim: &ResourceClaim, remaining: usize) -> bool {
     let had_consumers = !consumers(claim).is_empty();
     remaining == 0 && claim.has_finalizer(FINALIZER) && (had_consumers || claim.is_deleting())

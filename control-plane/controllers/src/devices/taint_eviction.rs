@@ -223,7 +223,7 @@ impl DeviceTaintEviction {
     }
 }
 
-/// Keeps the slices that have the newest generation of their pool.
+/// Returns the ResourceSlices that have the newest generation of their device pool, and drops the outdated ones.
 fn newest(mut slices: Vec<Arc<ResourceSlice>>) -> Vec<Arc<ResourceSlice>> {
     let mut generations = HashMap::new();
     for slice in &slices {

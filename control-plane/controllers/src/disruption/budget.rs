@@ -17,7 +17,7 @@ const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 /// How long a pod whose eviction was granted counts as disrupted in its PodDisruptionBudget while the pod has not been deleted yet.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
-/// The expected pod counts against which a budget is measured.
+/// The number of pods that a PodDisruptionBudget expects to exist, and the number of them that must be healthy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Expected {
     pub(super) pods: i32,
@@ -26,7 +26,8 @@ pub(super) struct Expected {
     pub(super) unmanaged: Vec<String>,
 }
 
-/// Returns whether the budget is relative to the desired replicas of the pods' controllers.
+/// Returns whether evaluating the PodDisruptionBudget requires the desired replica counts of the pods' controllers. It does if the budget
+/// sets `maxUnavailable`, or a percentage as `minAvailable`.
 pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.clone().unwrap_or_default();
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
@@ -81,7 +82,8 @@ pub(super) fn disrupted_pods(
     (counting, recheck)
 }
 
-/// Returns the pods that still exist although their granted eviction has timed out. `counting` is the result of [`disrupted_pods`].
+/// Returns the pods whose eviction the PodDisruptionBudget granted, but that were not deleted in time. `counting` holds the pods that still
+/// count as disrupted, as [`disrupted_pods`] returns them.
 pub(super) fn not_deleted<'a>(
     budget: &PodDisruptionBudget,
     pods: &'a [Arc<Pod>],

@@ -35,7 +35,8 @@ impl Identity {
         }
     }
 
-    /// Returns whether `reference`, held by a dependent in `namespace`, refers to this object.
+    /// Returns whether the owner reference `reference` points to this object. `namespace` is the namespace of the object that has the
+    /// reference.
     fn is_meant(&self, reference: &OwnerReference, namespace: &str) -> bool {
         self.uid == reference.uid
             && self.name == reference.name
@@ -66,9 +67,9 @@ pub(super) enum Phase {
     Living,
     /// The object is waiting until its dependents are deleted.
     DeletingDependents,
-    /// The object is waiting until its dependents no longer refer to it.
+    /// The object is being deleted with orphan propagation, and waits until its dependents no longer refer to it.
     Orphaning,
-    /// The object is being deleted, and is waiting for something other than the garbage collector.
+    /// The object is being deleted, but has neither of the garbage collector's finalizers, `orphan` and `foregroundDeletion`.
     Deleting,
 }
 
@@ -107,12 +108,12 @@ impl Node {
     }
 }
 
-/// The objects whose `ownerReferences` name one particular owner uid.
+/// The objects whose `ownerReferences` name the same owner UID, as the garbage collector tracks them.
 #[derive(Default)]
 struct Referrers {
     uids: BTreeSet<String>,
-    /// The identities (group, kind, namespace, name and uid) with which the owner was looked up and found not to exist. There can be
-    /// several, because references to the same uid can differ in the other fields.
+    /// The owner references to this UID whose target was looked up in the API and does not exist, each as group, kind, namespace, name and
+    /// UID. There can be several, because references to the same UID can differ in the other fields.
     absent: HashSet<Identity>,
 }
 
@@ -198,7 +199,8 @@ impl Graph {
         }
     }
 
-    /// Adds or updates an object. Returns the UIDs that must be reconciled.
+    /// Adds or updates an object in the ownership graph. Returns the UIDs of the objects that the garbage collector must reconcile as a
+    /// result.
     pub(super) fn apply(&mut self, identity: Identity, metadata: Metadata) -> BTreeSet<String> {
         let uid = identity.uid.clone();
         let node = Node {
@@ -231,7 +233,8 @@ impl Graph {
         affected
     }
 
-    /// Removes an object that was deleted or is no longer watched. Returns the UIDs that must be reconciled.
+    /// Removes an object that was deleted or is no longer watched from the ownership graph. Returns the UIDs of the objects that the
+    /// garbage collector must reconcile as a result.
     pub(super) fn remove(&mut self, identity: &Identity) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         // An aggregated API may show another resource's objects, uids included.
@@ -249,8 +252,8 @@ impl Graph {
         affected
     }
 
-    /// Removes the object `old` from the dependents of its previous owners, except for the owners in `keeps`. The UIDs of the previous
-    /// owners whose deletion is waiting for their dependents are added to `affected`.
+    /// Removes the edges from the object `old` to its owners in the ownership graph, except those to the owners in `keeps`. Each owner of
+    /// `old` whose deletion is waiting for its dependents has its UID added to `affected`.
     fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
         let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
         for OwnerReference { uid, .. } in &old.owners {

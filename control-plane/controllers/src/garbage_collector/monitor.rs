@@ -25,10 +25,11 @@ const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
 /// The members of an object's metadata from which the graph is built. No other change wakes the garbage collector.
 const GRAPH_MEMBERS: &[&str] = &["uid", "ownerReferences", "finalizers", "deletionTimestamp"];
-/// The initial delay before discovery is read again, because it may lag behind a change. The delay doubles up to the resync period.
+/// The delay before API discovery is repeated after a change to the served resources, because its result may lag behind that change. The
+/// delay then doubles up to the resync period.
 const FIRST_RESYNC: Duration = Duration::from_secs(1);
 const RESYNC: Duration = Duration::from_secs(30);
-/// Discovery is read at most this often: an operator installs dozens of CRDs at once.
+/// The minimum interval between two runs of API discovery, because an operator may install dozens of CRDs at once.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for a new watch to sync, as in upstream. One API that hangs must not stop all garbage collection.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +53,8 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Waits until the ownership graph contains all objects that existed when its watches began.
+    /// Waits until the garbage collector's ownership graph contains all objects that existed when its watches began, or until the timeout
+    /// for that has passed.
     pub(super) async fn wait_synced(&self) {
         let mut changes = self.syncing_until.subscribe();
         loop {
@@ -83,7 +85,7 @@ pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
     resource.group == object.group && resource.kind == object.kind && resource.can("get")
 }
 
-/// The error for a watch that has ended, after which the graph is no longer kept current.
+/// The error for a watch of the garbage collector that has ended. The ownership graph is no longer kept current after that.
 #[derive(Debug, thiserror::Error)]
 #[error("the watch of {0} ended")]
 pub(super) struct WatchEnded(Arc<str>);
@@ -119,7 +121,7 @@ pub(super) async fn run(
     }
 }
 
-/// Returns a stream of discovery results: one now, one after each change, and more periodically.
+/// Returns a stream of API discovery results. Discovery runs at once, after each notification of `changed`, and periodically in between.
 fn discoveries(client: Client, changed: Arc<Notify>) -> impl Stream<Item = Discovered> {
     stream::unfold(Duration::ZERO, move |mut wait| {
         let (client, changed) = (client.clone(), changed.clone());
@@ -146,17 +148,18 @@ struct Monitors {
     client: Client,
     observed: Arc<Observed>,
     queue: Queue,
-    /// Notified when discovery may have changed.
+    /// Notified when the set of resources that the API serves may have changed, so that discovery runs again.
     changed: Arc<Notify>,
-    /// The running watches, by `PLURAL.GROUP`.
+    /// The garbage collector's running watches, keyed by the watched resource as `PLURAL.GROUP`.
     running: HashMap<Arc<str>, Monitor>,
-    /// The merged events of all watches. `None` marks the end of a watch.
+    /// The events of all the garbage collector's watches, merged into one stream, each with the name of its resource. `None` marks the end
+    /// of that resource's watch.
     events: SelectAll<BoxStream<'static, (Arc<str>, Option<RawEvent>)>>,
     /// The group and kind that each CRD defines, keyed by the CRD's name.
     crds: HashMap<String, GroupKind>,
 }
 
-/// The watch of one resource.
+/// The garbage collector's watch of one API resource, with the objects that it has reported.
 struct Monitor {
     resource: ApiResource,
     stop: AbortHandle,
@@ -350,8 +353,9 @@ impl Monitors {
         self.look_at_all_in_doubt();
     }
 
-    /// Queues every object that has an owner which is missing from the graph or is deleting its dependents. An object that was waiting for
-    /// its owner's kind to be added to the API or removed from it is thus processed at once, instead of after its backoff.
+    /// Queues for garbage collection every object with an owner that is missing from the ownership graph or is deleting its dependents.
+    /// This way, an object that was waiting for its owner's kind to be added to or removed from the API does not have to wait for its
+    /// backoff.
     fn look_at_all_in_doubt(&self) {
         let uids = self.observed.graph.lock().in_doubt();
         self.look_at(BTreeSet::from_iter(uids));

@@ -1,4 +1,4 @@
-//! Accounts for finished pods, in steps that are each safe against a crash.
+//! Counts a Job's finished pods in its status and removes their tracking finalizers, in steps that are each safe against a crash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use super::{JobController, Sync, metrics, policy, resource_version};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, count, join_all_fairly, nonzero, phase};
 
-/// The maximum number of pods that are accounted for at once, so that their UIDs stay below 20 KB.
+/// The maximum number of finished pods that are listed at once in a Job's `uncountedTerminatedPods`, so that their UIDs take less than 20
+/// KB.
 const MAX_UNCOUNTED: usize = 500;
 
 impl JobController {
@@ -80,7 +81,8 @@ impl JobController {
         failure
     }
 
-    /// Sets the final condition once every pod is counted and gone. Returns whether it did.
+    /// Sets the Job's final condition, `Complete` or `Failed`, once all its pods are counted in its status and none is still terminating.
+    /// Returns whether it set the condition.
     fn finish(&self, sync: &mut Sync) -> bool {
         let Some(verdict) = sync
             .verdict
@@ -253,9 +255,9 @@ fn write_counts(sync: &mut Sync) {
     }
 }
 
-/// Adds the interim condition `verdict` (`FailureTarget` or `SuccessCriteriaMet`) to the Job, which announces the Job's end before its
-/// pods' finalizers are removed. Returns the final condition (`Failed` or `Complete`) that follows it. Any other `verdict` is returned
-/// unchanged.
+/// If `verdict` is an interim Job condition (`FailureTarget` or `SuccessCriteriaMet`), adds it to the Job and returns the matching final
+/// condition (`Failed` or `Complete`). An interim condition announces the Job's end before its pods' finalizers are removed. Any other
+/// `verdict` is returned unchanged.
 fn interim(
     job: &mut Job,
     verdict: JobCondition,

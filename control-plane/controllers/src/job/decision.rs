@@ -19,12 +19,13 @@ pub(super) const FAILURE_TARGET: &str = "FailureTarget";
 pub(super) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 const SUSPENDED: &str = "Suspended";
 
-/// The numbers of finished pods, whether or not the status counts them yet.
+/// The numbers of a Job's succeeded and failed pods, including those that its status does not count yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PodCounts {
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    /// The indexes that the status lists as completed, plus those of succeeded pods that are not accounted for yet.
+    /// The Job's completion indexes that have succeeded: those that its status lists, plus those of succeeded pods that the status does not
+    /// count yet.
     pub(super) succeeded_indexes: BTreeSet<i32>,
     /// The failed indexes. Set only for a job with `backoffLimitPerIndex`.
     pub(super) failed_indexes: Option<BTreeSet<i32>>,

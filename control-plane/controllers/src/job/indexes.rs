@@ -66,8 +66,8 @@ pub(super) fn earlier_failures(pod: &Pod) -> i32 {
     annotated(pod, FAILURE_COUNT).saturating_add(annotated(pod, IGNORED_FAILURE_COUNT))
 }
 
-/// Returns the numbers of counted and of ignored failures of a completion index, including the failure of `pod`. These are the numbers with
-/// which the pod's replacement starts. Both are 0 without a pod.
+/// Returns how often a Job's completion index has failed, including the failure of `pod`: first the failures that count towards its backoff
+/// limit, then the ignored ones. The replacement pod starts with these counts. Both are 0 if `pod` is `None`.
 pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = pod else { return (0, 0) };
     let policy = sync
@@ -86,8 +86,8 @@ pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32)
     }
 }
 
-/// Returns the completion indexes of the Job that have failed for good, or `None` if it has no `backoffLimitPerIndex`. They are the indexes
-/// in the list `known`, and those whose pod has now exceeded that limit or matched a `FailIndex` rule.
+/// Returns the Job's completion indexes that have failed permanently, or `None` if it has no `backoffLimitPerIndex`. These are the indexes
+/// that `known` already lists, and those whose pod has now exceeded that limit or matched a `FailIndex` rule.
 pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     let spec = sync.job.spec.as_ref()?;
     let limit = spec.backoff_limit_per_index?;

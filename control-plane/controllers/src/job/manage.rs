@@ -197,7 +197,7 @@ impl JobController {
     }
 }
 
-/// Returns the last failed pod of an index, whose failure count its replacement inherits.
+/// Returns the last failed pod of the Job's completion index `index`. The pod that replaces it inherits its failure count.
 fn last_failed(sync: &Sync, index: i32) -> Option<&Arc<Pod>> {
     let failed = sync
         .pods
@@ -208,7 +208,8 @@ fn last_failed(sync: &Sync, index: i32) -> Option<&Arc<Pod>> {
         .max_by_key(|p| (indexes::earlier_failures(p), finished_at(p)))
 }
 
-/// Returns the indexes whose backoff after a failure has passed, and the time until the next backoff ends.
+/// Returns the Job's completion indexes in `pending` that may get a new pod now, because their backoff after a failure has passed. Also
+/// returns the time until the next backoff of the other indexes ends.
 pub(super) fn startable(
     sync: &Sync,
     pending: Vec<i32>,
@@ -231,7 +232,8 @@ pub(super) fn startable(
     (ready, waiting.into_iter().map(pause).min())
 }
 
-/// Returns whether the pod must be kept until its replacement has inherited the index's failure count.
+/// Returns whether a Job's failed pod must be kept until its replacement is created, because the replacement inherits the failure count of
+/// its completion index from it.
 pub(super) fn awaits_successor(sync: &Sync, pod: &Pod) -> bool {
     let Some(failed) = &sync.numbers.failed_indexes else {
         return false;

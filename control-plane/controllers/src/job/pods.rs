@@ -149,8 +149,8 @@ fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
     all.try_fold(first, |last, c| Some(last.max(end(c)?)))
 }
 
-/// Selects the active pods to delete: pods whose completion index is out of range, all but one pod of each index, and then other pods until
-/// `at_least` are selected.
+/// Selects which of a Job's active pods to delete. For an indexed Job, it first selects the pods whose completion index is out of range,
+/// and all but one pod of each index. It then adds other pods until it has selected `at_least` pods.
 pub(super) fn to_remove(sync: &Sync, at_least: usize) -> Vec<Arc<Pod>> {
     let (mut chosen, mut left) = (Vec::new(), Vec::new());
     if is_indexed(&sync.job) {

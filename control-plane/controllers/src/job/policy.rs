@@ -14,10 +14,11 @@ use crate::support::{Meta, count};
 /// The result of matching a failed pod against the pod failure policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PolicyMatch {
-    /// Whether the failure counts towards the backoff limits.
+    /// Whether the pod's failure counts towards the Job's backoff limits.
     pub(super) counts: bool,
     pub(super) fails_index: bool,
-    /// The message with which the whole job fails, if it does.
+    /// The message with which the Job fails if its pod failure policy says that this pod's failure ends the whole Job, and `None`
+    /// otherwise.
     pub(super) fails_job: Option<String>,
 }
 

@@ -6,7 +6,7 @@ use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-/// The most nodes whose addresses a Service lists.
+/// The maximum number of nodes whose addresses are listed in a LoadBalancer Service's status.
 const MAX_NODES: usize = 100;
 
 /// A port's protocol and number.
@@ -20,7 +20,7 @@ pub(super) struct Request {
     /// For each IP family of the Service, whether it is IPv6.
     pub families: Vec<bool>,
     pub ports: BTreeSet<Port>,
-    /// The subset of `ports` on which the Service is already served.
+    /// The requested ports on which the load balancer already serves the Service.
     pub granted: BTreeSet<Port>,
     /// The requested ports that the Service has not been granted yet and that are in use on the nodes. Each maps to a description of the
     /// pod or NodePort that uses it.
@@ -41,7 +41,7 @@ pub(super) struct NodeAddresses {
     pub external: Vec<IpAddr>,
     pub internal: Vec<IpAddr>,
     /// Whether the node's service proxy accepts load balancer traffic on the node's InternalIP even if the Service's status does not list
-    /// that address. The status can then list only the ExternalIP, although behind NAT the packets arrive addressed to the InternalIP.
+    /// that address. If it does, the status needs to list only the ExternalIP, even when NAT rewrites the destination to the InternalIP.
     pub serves_unlisted: bool,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Supply {
 pub(super) struct Assignment {
     pub addresses: Vec<IpAddr>,
     pub place: Place,
-    /// Each port of the Service, with the reason if it is not served.
+    /// Each port of the LoadBalancer Service, mapped to `None` if the load balancer serves it, and otherwise to the reason why it does not.
     pub ports: BTreeMap<Port, Option<Unassigned>>,
 }
 
@@ -95,8 +95,8 @@ impl Place {
         matches!(self, Self::Pool(_))
     }
 
-    /// Returns the address if this place is one address of the load balancer pool, or `None` if it stands for one node or for all nodes.
-    /// The ports that Services use at two places can conflict only if this method returns the same for both places.
+    /// Returns the address if this is an address from the load balancer pool, or `None` if it stands for one node or for all nodes. Two
+    /// Services can conflict over a port only if this method returns the same value for both.
     fn pool_address(self) -> Option<IpAddr> {
         match self {
             Self::Pool(address) => Some(address),
@@ -207,7 +207,7 @@ impl Request {
 struct Sharers<'a> {
     first: &'a Request,
     has_local_policy: bool,
-    /// Whether all Services that share the address have the same selector as the first.
+    /// Whether all Services that share this load balancer address have the same pod selector.
     has_one_selector: bool,
 }
 
@@ -219,15 +219,14 @@ type Addresses<'a> = Peekable<Box<dyn Iterator<Item = IpAddr> + 'a>>;
 /// tenant can create thousands.
 struct Taken<'a> {
     supply: &'a Supply,
-    /// The addresses that are in some Service's status. They become free only after that status has changed.
+    /// The load balancer addresses that some Service still lists in its status. They cannot be reassigned until that status has changed.
     held: BTreeSet<IpAddr>,
     pool: BTreeMap<IpAddr, Sharers<'a>>,
-    /// The Services that use each port, grouped by [`Place::pool_address`]: the pool address that they use it on, or `None` for the nodes'
-    /// addresses.
+    /// The Services that use each load balancer port, grouped by address. The key is an address from the pool ([`Place::pool_address`]), or
+    /// `None` for the nodes' own addresses.
     ports: BTreeMap<Option<IpAddr>, PortUsers<'a>>,
-    /// Two iterators, for IPv4 and for IPv6, over the pool addresses that the search for a free address has not passed yet. Each search
-    /// resumes at the last address that was found free, because an address that was passed cannot become free while addresses are being
-    /// assigned.
+    /// The addresses in the load balancer pool that may still be free, as one iterator for IPv4 and one for IPv6. Each search for a free
+    /// address resumes where the last one stopped, because no address can become free during one round of assignment.
     unseen: [RefCell<Addresses<'a>>; 2],
 }
 
@@ -257,8 +256,8 @@ impl<'a> Taken<'a> {
         }
     }
 
-    /// Reserves the addresses of the assignment `to` for a Service, and on them each of the `ports` that no other Service uses. Returns
-    /// `to` with the outcome for each port.
+    /// Reserves the load balancer addresses in `to` for the Service in `request`. On those addresses, it also reserves each of `ports` that
+    /// no other Service uses. Returns `to` with the outcome for each port filled in.
     fn take(
         &mut self,
         request: &'a Request,
@@ -412,8 +411,8 @@ impl<'a> Taken<'a> {
         Ok(request.families.iter().filter_map(of_family).collect())
     }
 
-    /// Returns whether the Service may use this pool address. One node announces an address, so Services with a local traffic policy can
-    /// share it only if they select the same pods.
+    /// Returns whether the Service in `request` may use `address` from the load balancer pool. Only one node announces an address, so
+    /// Services with `externalTrafficPolicy: Local` can share it only if they select the same pods.
     fn may_have(&self, request: &Request, address: IpAddr) -> bool {
         let shares = |sharers: &Sharers<'_>| {
             let first = sharers.first;

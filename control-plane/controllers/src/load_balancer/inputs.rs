@@ -14,7 +14,8 @@ use crate::support::{Meta, is_ready_node};
 
 pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// The annotation in which an agent lists the pool addresses that its Node announces. Agents also set `SERVED`.
+/// The Node annotation in which the node's agent lists the load balancer pool addresses that it announces on the network. The agent also
+/// sets the annotation `SERVED`.
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
 /// The TCP ports that no LoadBalancer Service may use at the nodes' addresses: SSH, and the default ports of the store, of the service

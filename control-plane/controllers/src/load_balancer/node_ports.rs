@@ -14,9 +14,9 @@ use crate::support::{Meta, is_terminal};
 /// The name of the index, in both the pod and the Service informer, of the ports that an object uses on nodes.
 const INDEX: &str = "ports of nodes";
 
-/// The Services that use one port, keyed by the address in their `externalIPs` at which they use it. The key `None` stands for the address
-/// of any node. Each list holds at most two Services, from different namespaces. That is enough to find a Service outside any given
-/// namespace.
+/// The Services that use a given port, keyed by the address in their `externalIPs` at which they use it. The key `None` stands for the
+/// address of any node. Each list keeps at most two Services, from different namespaces, because a lookup only needs to find one Service
+/// outside the requester's namespace.
 type ByAddress = BTreeMap<Option<String>, Vec<Arc<Service>>>;
 
 /// A cache of the Services that use each port at their external IPs. It lasts for one reconciliation, so that they are read once per port,
@@ -56,8 +56,8 @@ impl NodePorts {
         pods
     }
 
-    /// Returns a description of a pod or another Service that already uses `port` and would lose it to the requesting Service, or `None` if
-    /// there is none.
+    /// Checks whether a pod or another Service already uses `port` on the nodes, and would lose it if the LoadBalancer Service in `request`
+    /// got it. Returns a description of that pod or Service, or `None` if there is none.
     pub fn user(
         &self,
         request: &Request,

@@ -30,12 +30,12 @@ const CONTESTED: &str = "Contested";
 pub(super) enum Owner {
     /// The Service needs no load balancer.
     Nobody,
-    /// Another controller serves the Service, or a person writes its status.
+    /// Another load balancer controller serves the Service, or a person maintains its status by hand.
     Other,
     /// This controller manages the Service's load balancer status: the addresses in that status were assigned by this controller, or there
     /// are none yet.
     Us,
-    /// Another party has removed this controller's addresses from the Service.
+    /// Something else has removed the addresses that this load balancer controller wrote to the Service's status.
     Cleared,
     /// Something else has removed this controller's addresses from the Service's status too often, so the controller leaves the Service
     /// alone.
@@ -112,7 +112,8 @@ fn ports(service: &Service) -> Option<&[PortStatus]> {
         .as_deref()
 }
 
-/// Returns the subset of `wanted` on which the Service is served. A status written by version 0.3 lists no ports, which means all.
+/// Returns the ports in `wanted` that the Service's status shows as served by the load balancer. A status that Xebec 0.3 wrote lists no
+/// ports, which means that all are served.
 pub(super) fn granted_ports(service: &Service, wanted: &BTreeSet<Port>) -> BTreeSet<Port> {
     match ports(service) {
         Some(listed) => {
@@ -187,9 +188,9 @@ impl Desired {
         }
     }
 
-    /// Returns the message for the Service's Event. If the Service was assigned the nodes' own addresses, the message also names the label
-    /// that makes a node serve the Service at all its other addresses too. This hint is for users of k3s, who expect a Service to be
-    /// reachable at more addresses than those in its status.
+    /// Returns the message for the Event about a Service's load balancer addresses. If the Service got the nodes' own addresses, the
+    /// message also names the Node label that makes a node serve the Service on all of the node's addresses. That hint is for users of k3s,
+    /// who expect this behavior.
     pub fn event_message(&self) -> String {
         match self.reason {
             "NodeAddresses" => format!(

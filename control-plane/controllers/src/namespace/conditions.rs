@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::RemainingContent;
 
-/// The type, reason and message of each condition when there is no problem.
+/// The type, reason and message of each condition of a terminating Namespace, for the case that the condition reports no problem.
 const OK_CONDITIONS: [(&str, &str, &str); 5] = [
     (
         "NamespaceDeletionDiscoveryFailure",

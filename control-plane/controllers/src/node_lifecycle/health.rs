@@ -36,7 +36,8 @@ impl Heartbeats {
         }
     }
 
-    /// Records a heartbeat of `node` if the change renewed its timestamp. `beat` extracts the timestamp that the node writes.
+    /// Records a heartbeat of `node` at `now` if `change` has updated the node's heartbeat timestamp. `beat` extracts that timestamp from
+    /// the changed object.
     pub(super) fn hear<K: Kind>(
         &self,
         node: &str,
@@ -183,8 +184,8 @@ mod tests {
         }
     }
 
-    /// Returns the time, in seconds, at which a node counts as unresponsive after the heartbeats that `hear` records. The grace period is
-    /// 50 s.
+    /// Runs `hear` to record a test node's heartbeats, and returns the time, in seconds on the test clock, at which the node then counts as
+    /// unresponsive. The grace period is 50 s.
     fn noticed(hear: impl Fn(&Heartbeats)) -> i64 {
         let heartbeats = Heartbeats::new(at(0));
         hear(&heartbeats);

@@ -28,9 +28,9 @@ const NO_SCHEDULE: [&str; 7] = [
 pub(super) enum Eviction {
     Now,
     Later(Timestamp),
-    /// New evictions are held back, because too many other nodes are down.
+    /// The eviction of this node's pods does not start, because too many other nodes are down.
     Held,
-    /// All nodes are down, so even evictions that have started are stopped.
+    /// All nodes are down, so no pods are evicted from this node, even if their eviction has already started.
     Stopped,
 }
 

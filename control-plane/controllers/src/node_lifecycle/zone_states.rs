@@ -48,7 +48,8 @@ impl Zone {
 /// The numbers of healthy and unhealthy nodes in each zone, updated with every change of a node.
 #[derive(Debug, Default)]
 pub(super) struct ZoneStates {
-    /// The zone of each node and whether it is up, or `None` for nodes that are excluded from the counts.
+    /// For each node by name, its zone and whether the node is up. The value is `None` if the node is excluded from the zones' counts of
+    /// healthy nodes.
     nodes: HashMap<String, Option<(String, bool)>>,
     zones: HashMap<String, Zone>,
     up: usize,
@@ -90,8 +91,8 @@ impl ZoneStates {
         self.zones.get(name).copied().unwrap_or_default()
     }
 
-    /// Returns whether all nodes are down, ignoring those that are excluded from the zone counts. Returns false if there are no other
-    /// nodes.
+    /// Returns whether all nodes are down. Nodes with the label `node.kubernetes.io/exclude-disruption` are ignored, and the result is
+    /// false if the cluster has no nodes without that label.
     pub(super) fn all_are_down(&self) -> bool {
         self.up == 0 && !self.zones.is_empty()
     }

@@ -7,7 +7,7 @@ use super::TypeName;
 
 /// The maximum nesting depth of inlined types. Real objects have about ten levels.
 const DEPTH_LIMIT: usize = 40;
-/// The schema keywords on which the types of expressions depend.
+/// The OpenAPI schema keywords that affect the types of CEL expressions.
 const TYPE_KEYWORDS: [&str; 7] = [
     "type",
     "format",

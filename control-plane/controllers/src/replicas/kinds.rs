@@ -18,9 +18,9 @@ pub(super) trait Replicated: Kind {
     fn selector(&self) -> Outcome<Selector>;
     fn template(&self) -> Option<&PodTemplateSpec>;
     fn status(&self) -> ReplicaSetStatus;
-    /// Converts a status to the kind's own type.
+    /// Converts a ReplicaSet status to the status type of this kind, such as that of a ReplicationController.
     fn own_status(status: ReplicaSetStatus) -> impl Serialize + Send + Sync;
-    /// Whether the status has a place for `terminatingReplicas`.
+    /// Whether this kind's status has the field `terminatingReplicas`.
     const COUNTS_TERMINATING: bool;
 }
 

@@ -195,7 +195,8 @@ impl Tokens {
     }
 }
 
-/// Returns the account without its reference to a token Secret, or `None` if it has no such reference or the token is another account's.
+/// Returns a copy of the ServiceAccount that no longer lists the token `secret`. Returns `None` if the account does not list that Secret,
+/// or if the token belongs to another account.
 fn without_token(account: &ServiceAccount, secret: &Secret) -> Option<ServiceAccount> {
     if !is_token_of(secret, account) || !lists_secret(account, secret) {
         return None;

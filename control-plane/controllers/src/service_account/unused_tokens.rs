@@ -80,7 +80,8 @@ impl UnusedTokens {
         Ok(from.is_some_and(|from| from <= date(now - UNUSED)))
     }
 
-    /// Returns whether the token was generated automatically, which is the case if its account lists the Secret.
+    /// Returns whether a legacy service account token was generated automatically, which is the case if its ServiceAccount lists the
+    /// token's Secret.
     fn is_generated(&self, secret: &Secret) -> bool {
         let Some(name) = secret.annotation(ACCOUNT_NAME) else {
             return false;

@@ -33,8 +33,9 @@ struct Group {
     slices: Vec<EndpointSlice>,
 }
 
-/// Distributes the `desired` endpoints over the `existing` slices and new ones, with up to `limit` endpoints per slice. `template` is an
-/// empty slice of the Service, whose metadata every slice gets. Annotations are taken from it only if its `annotations` field is set.
+/// Distributes the `desired` endpoints over the `existing` EndpointSlices and new ones, with up to `limit` endpoints per slice. Every slice
+/// gets the metadata of `template`, an empty slice of the Service. If `template` has no `annotations` field, the slices keep their own
+/// annotations.
 pub(super) fn allocate(
     template: &EndpointSlice,
     address_types: &[String],
@@ -63,8 +64,8 @@ pub(super) fn allocate(
     actions
 }
 
-/// Replaces each planned pair of an EndpointSlice creation and a deletion by one update of the existing slice, as upstream does. The two
-/// slices must have the same address type and the same owner.
+/// Saves writes, as upstream does: if `actions` would create one EndpointSlice and delete another with the same address type and owner, it
+/// updates the existing slice instead.
 fn recycle(actions: &mut Actions) {
     for mut new in std::mem::take(&mut actions.create) {
         let suits = |old: &EndpointSlice| {

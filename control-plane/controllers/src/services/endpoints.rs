@@ -80,8 +80,8 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Summaries<PodSummary>,
     endpoints: Informer<Endpoints>,
-    /// For each Endpoints object, the resourceVersion that the controller's last update replaced. An entry is kept until the informer shows
-    /// a different resourceVersion.
+    /// For each Endpoints object, the resourceVersion that it had before this controller last updated it. The entry is kept until the
+    /// informer shows a different resourceVersion.
     replaced: Mutex<HashMap<ObjectKey, String>>,
     trigger_times: TriggerTimes,
 }
@@ -148,8 +148,9 @@ impl Controller for EndpointsController {
 }
 
 impl EndpointsController {
-    /// Fails if the informer still shows the Endpoints version that the last update replaced. That stale version may look correct although
-    /// the stored one is not, and no update of Endpoints requeues the key.
+    /// Fails if the informer still shows the Endpoints object as it was before this controller's last update. That stale copy may look
+    /// correct although the stored object is not. The failure causes a retry, which is needed because an update of Endpoints does not
+    /// requeue the key.
     fn check_not_replaced(&self, key: &ObjectKey, current: Option<&Endpoints>) -> Outcome {
         let version = current.and_then(|current| current.metadata.resource_version.as_ref());
         let mut replaced = self.replaced.lock();

@@ -17,7 +17,7 @@ use crate::support::{
 const BY_SERVICE: &str = "by manager and service";
 
 pub(super) struct ManagedSlices {
-    /// The value of the label [`MANAGED_BY`].
+    /// The name of the controller that manages these EndpointSlices, which is the value of their label [`MANAGED_BY`].
     manager: &'static str,
     client: Client,
     slices: Informer<EndpointSlice>,

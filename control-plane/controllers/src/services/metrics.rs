@@ -49,8 +49,8 @@ static TOTALS: [GaugeVec<0>; 3] = [
     ),
 ];
 
-/// The amounts that each Service contributes to the [`TOTALS`] metrics. Those metrics return to zero when this master's term as leader
-/// ends.
+/// For each Service, its contribution to the cluster-wide EndpointSlice metrics in [`TOTALS`]. Those metrics return to zero when this
+/// master stops being the leader.
 #[derive(Default)]
 pub(super) struct SliceMetrics(Mutex<HashMap<ObjectKey, [usize; 3]>>);
 

@@ -131,8 +131,9 @@ fn template(endpoints: &Endpoints) -> EndpointSlice {
     }
 }
 
-/// Returns the endpoints to mirror, and the number of addresses that were left out (unready ones first). Each address appears once for each
-/// of its ports, however many subsets name it. Ports with the same addresses share slices.
+/// Converts the `subsets` of an Endpoints object to EndpointSlice endpoints. Also returns how many addresses were left out because of the
+/// size limit, which drops unready addresses first. Each address appears once for each of its ports, however many subsets name it. Ports
+/// with the same addresses share slices.
 ///
 /// Upstream: `RepackSubsets`.
 fn mirrored(subsets: &[EndpointSubset]) -> (Vec<Desired>, usize) {

@@ -17,7 +17,7 @@ use crate::support::{Meta, is_ready_node};
 const MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated name of the topology mode annotation, which takes precedence if both are set.
 const DEPRECATED_MODE: &str = "service.kubernetes.io/topology-aware-hints";
-/// The labels of control plane nodes, whose CPUs are not counted.
+/// The labels that mark control plane nodes. The CPUs of such nodes do not count towards a zone's capacity for topology hints.
 const CONTROL_PLANE: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
@@ -115,9 +115,9 @@ pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> R
     Ok(())
 }
 
-/// Returns the zone that each endpoint should serve. `cpus` has the CPUs of each zone, and `homes` the zone that each endpoint is in. An
-/// endpoint serves another zone only if that zone is short of its share by at least a whole endpoint, or if the endpoint's own zone exceeds
-/// its share by at least a whole endpoint.
+/// Computes topology hints: returns the zone that each endpoint should serve. `cpus` holds the CPU capacity of each zone, which determines
+/// its share of the endpoints, and `homes` holds the zone that each endpoint is in. An endpoint serves another zone only if that zone is at
+/// least one endpoint below its share, or its own zone is at least one above.
 fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<String>, NoHints> {
     let (total, count) = (cpus.values().sum::<i128>(), homes.len() as i128);
     match cpus.len() {

@@ -23,7 +23,7 @@ fn name_prefix(set: &StatefulSet, template: &str) -> String {
     format!("{template}-{}-", set.name())
 }
 
-/// The claims that the pod mounts, as they are to be created.
+/// Builds the PersistentVolumeClaims for one pod of a StatefulSet from the set's claim templates.
 pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim> {
     let Some(ordinal) = ordinal(set, pod) else {
         return Vec::new();
@@ -71,7 +71,8 @@ pub(super) fn is_of(set: &StatefulSet, claim: &PersistentVolumeClaim) -> bool {
     })
 }
 
-/// Returns whether the claim is about to be deleted with an earlier pod of the same name, so that a new pod would lose it.
+/// Returns whether the PersistentVolumeClaim is owned by an earlier pod that had the same name as `pod`, and is about to be deleted with
+/// that pod. The new pod would then lose the claim.
 pub(super) fn goes_with_former_pod(
     set: &StatefulSet,
     pod: &Pod,
@@ -102,8 +103,8 @@ pub(super) fn has_other_controller(
         && controller.is_some_and(|owner| owner.uid != set.uid() && owner.uid != pod.uid())
 }
 
-/// Returns the claim with the owners that the retention policy requires, or `None` if it already has them. `condemned` means that the
-/// ordinal is being removed.
+/// Returns the PersistentVolumeClaim with the owner references that the StatefulSet's retention policy requires, or `None` if it needs no
+/// change. `condemned` means that `pod` is being removed by a scale-down.
 pub(super) fn with_owner(
     set: &StatefulSet,
     pod: &Pod,

@@ -72,7 +72,7 @@ fn mount_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     spec.volumes = Some(volumes).filter(|all| !all.is_empty());
 }
 
-/// Returns whether the pod's name label matches its name.
+/// Returns whether a StatefulSet pod's label `statefulset.kubernetes.io/pod-name` equals the pod's name.
 ///
 /// Upstream: `identityMatches`.
 pub(super) fn matches(pod: &Pod) -> bool {

@@ -260,9 +260,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Deletes pods of another revision, from the highest ordinal down to the partition, while at most `max_unavailable` pods of the whole
-    /// set are unavailable. Pods that are already unavailable are deleted first and regardless of the limit, so that the set can move off a
-    /// broken revision.
+    /// Deletes the StatefulSet's pods that are not at the revision `update`, from the highest ordinal down to `partition`, as long as at
+    /// most `max_unavailable` of its pods are unavailable. Outdated pods that are already unavailable are deleted first and regardless of
+    /// that limit, so that the StatefulSet can move off a broken revision.
     fn update_within(
         &mut self,
         members: &[Option<Arc<Pod>>],
@@ -299,9 +299,9 @@ pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> boo
     scales_down && is_parallel(set) && since(KubernetesVersion::V1_37)
 }
 
-/// Computes the StatefulSet's status. `deleted` has the UIDs of the pods that were just deleted, which already count as terminating. This
-/// matters because they may be gone before the next reconciliation, and because, in a set without `rollingUpdate`, the status's number of
-/// current replicas decides from which revision they are recreated.
+/// Computes the StatefulSet's status. The pods whose UIDs are in `deleted` were just deleted, and already count as terminating, because
+/// they may be gone before the next reconciliation. This matters in a StatefulSet without `rollingUpdate`, where `status.currentReplicas`
+/// decides from which revision they are recreated.
 pub(super) fn status(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -371,7 +371,7 @@ mod tests {
         .expect("a stateful set")
     }
 
-    /// A pod `ORDINAL:REVISION:STATE`, where the state is ready, unready, failed or deleting.
+    /// Builds a test pod from a text of the form `ORDINAL:REVISION:STATE`, where the state is `ready`, `unready`, `failed` or `deleting`.
     fn pod(text: &str) -> Arc<Pod> {
         let parts: Vec<&str> = text.split(':').collect();
         let name = format!("db-{}", parts[0]);

@@ -68,7 +68,7 @@ impl Rules {
         Self { informer, evicted }
     }
 
-    /// Returns the rules that evict a pod with these devices.
+    /// Returns the DeviceTaintRules that evict a pod that uses `devices`, each with the time of the eviction.
     pub(super) fn evictions(
         &self,
         devices: &[DeviceRequestAllocationResult],
@@ -133,7 +133,7 @@ fn eviction_time(
 struct Counts {
     published: usize,
     allocated: usize,
-    /// The pods that the rule has yet to evict, or would evict.
+    /// The number of pods that the DeviceTaintRule has yet to evict, or would evict if its effect were `NoExecute`.
     pods: usize,
     namespaces: usize,
     evicted: usize,
@@ -231,7 +231,7 @@ impl DeviceTaintEviction {
     }
 }
 
-/// Returns the status, reason and message of a rule's condition, in upstream's words.
+/// Returns the status, reason and message for the condition that reports a DeviceTaintRule's evictions. The wording is upstream's.
 fn describe(effect: &str, counts: Counts) -> (bool, &'static str, String) {
     let number = |count: usize, one: &str, many: &str| {
         format!("{count} {}", if count == 1 { one } else { many })
