@@ -32,10 +32,10 @@ const RELIST_DELAYS: [Duration; 3] = [
 ];
 /// The time without a successful relist after which the node is not ready, as with the kubelet.
 const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
-/// The delay before a broken event stream is opened again.
+/// The delay before the container runtime's event stream is opened again after it has broken.
 const REOPEN: Duration = Duration::from_secs(1);
 
-/// The result of a relist.
+/// The result of one relist, in which the agent lists all sandboxes and containers of the runtime to find changes.
 struct Relist {
     changed: bool,
     /// Ids of containers and sandboxes that have not ended.
@@ -83,7 +83,7 @@ struct Pleg {
     runtime: Arc<dyn Runtime>,
     pods: Arc<Pods>,
     seen: BTreeMap<String, Signature>,
-    /// The signal that is notified after each successful relist.
+    /// Notified each time that the runtime's sandboxes and containers have been listed successfully.
     listed: Arc<Notify>,
 }
 
@@ -204,9 +204,9 @@ impl Pleg {
     }
 }
 
-/// Returns whether a relist already shows the changes that the runtime's events (`triggers`) reported. For an event with an id, the relist
-/// must no longer show that id as running. Just any change is not enough, since a pod that is new in the relist would count as a change
-/// even though the exit of its container is not shown yet.
+/// Returns whether `listed`, a listing of the runtime's containers and sandboxes, already shows the changes that the runtime's events
+/// (`triggers`) reported. If an event names an id, that id must no longer be listed as running. Another change does not suffice, since a
+/// new pod may appear in a listing that does not show the reported exit yet.
 fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
     triggers.iter().all(|reason| match reason {
         Some(id) => !listed.alive.contains(id),

@@ -33,7 +33,7 @@ use count::Counter;
 
 pub use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
-/// The number of attempts for a probe that cannot be executed.
+/// How many times a container probe is attempted if it cannot be executed at all.
 const TRIES: usize = 3;
 /// While a container is younger than this and has not become ready, its readiness probe is repeated after `QUICK_RETRY` instead of a whole
 /// period. The kubelet similarly runs an extra readiness probe with each status update.
@@ -88,7 +88,7 @@ pub struct Probes {
     has_synced: bool,
 }
 
-/// The probe tasks of one container. Dropping a guard ends its tasks.
+/// The guards of one container's probe tasks. Dropping a guard ends the tasks that it belongs to.
 struct Running {
     /// The guard whose drop ends the container's startup and liveness probes. These are the probes whose failure gets the container killed.
     liveness_and_startup: Option<DropGuard>,
@@ -240,7 +240,7 @@ struct Task {
     container_spec: Container,
     id: String,
     started_at: Timestamp,
-    /// Whether an earlier run of the agent has run this probe already.
+    /// Whether this probe was already running for the container before the agent restarted.
     is_resumed: bool,
     pod_ip: String,
     deps: Arc<Dependencies>,

@@ -43,7 +43,7 @@ pub fn inherited_key(container: &str) -> String {
 pub struct Allocation {
     /// The resources that are allocated to the containers.
     pub allocated: Resources,
-    /// The resources last sent to the runtime.
+    /// The requests and limits of the pod's containers that were last sent to the container runtime.
     pub actuated: Resources,
     /// The generation of the pod spec whose resources have not all been applied yet, or `None` if no resize is in progress.
     #[serde(default)]
@@ -80,7 +80,8 @@ pub struct Allocations {
 }
 
 impl Allocations {
-    /// Creates the allocations of a node with `capacity` to allocate. They are stored below `pods_dir`.
+    /// Creates the record of the resources that are allocated to each pod, for a node that has `capacity` to allocate. The record is stored
+    /// below `pods_dir`.
     pub fn new(pods_dir: PathBuf, capacity: Amount, cpu_manager: CpuManager) -> Allocations {
         Allocations {
             pods_dir,
@@ -213,7 +214,8 @@ impl Allocations {
         }
     }
 
-    /// Retries all pending resizes: first those that request no more than before, then by priority, QoS class and waiting time.
+    /// Retries the pending resizes of all pods. Resizes that do not increase any request come first. The rest of the order is by pod
+    /// priority, QoS class and waiting time.
     fn retry(&self, state: &mut State) {
         let waiting = state.pods.iter().filter(|(_, e)| e.pending.is_some());
         let mut order: Vec<_> = waiting
@@ -343,7 +345,7 @@ fn requests(entry: &Entry) -> Amount {
     pod_requests(&with_resources(&entry.pod, &entry.allocation.allocated))
 }
 
-/// Returns the resources that the pod's spec defines.
+/// Returns the resource requests and limits in the pod's spec, for each container and at the pod level.
 fn defined(pod: &Pod) -> Resources {
     let one = |c: &k8s_openapi::api::core::v1::Container| {
         (c.name.clone(), c.resources.clone().unwrap_or_default())

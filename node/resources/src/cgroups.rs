@@ -183,7 +183,7 @@ impl Cgroups {
         self.swap
     }
 
-    /// Returns the configured throttling of memory. It applies only while the gate `MemoryQoS` is on.
+    /// Returns the configuration for throttling the memory of pods. It applies only while the feature gate `MemoryQoS` is on.
     pub fn throttling(&self) -> Option<Throttling> {
         self.throttling
     }

@@ -54,7 +54,7 @@ pub struct Dependencies {
 pub enum DeviceError {
     #[error(transparent)]
     Plugin(#[from] plugins::AllocateError),
-    /// The pod has waited too long for its devices and fails. A kubelet would fail it at once.
+    /// The pod fails because it has waited too long for a device plugin to provide its devices. A kubelet would fail it without waiting.
     #[error("Allocate failed due to {0}, which is unexpected")]
     Unavailable(plugins::AllocateError),
     #[error("prepare dynamic resources: {0}")]

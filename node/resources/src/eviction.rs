@@ -54,7 +54,7 @@ pub enum Pressure {
     Pid,
 }
 
-/// The pressures that the node is under.
+/// The channel that publishes which pressure conditions, such as `MemoryPressure`, the node currently has.
 pub type Conditions = watch::Sender<BTreeSet<Pressure>>;
 
 /// Starts the tasks that evict pods and keep `conditions` up to date.

@@ -11,9 +11,9 @@ use k8s_openapi::jiff;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HostMemory {
     pub total: u64,
-    /// The kernel's estimate of what can be allocated without swapping.
+    /// The kernel's estimate of how much memory can be allocated without swapping.
     pub available: u64,
-    /// The memory that is reserved for huge pages, which is no part of `available`.
+    /// The memory that is reserved for huge pages. It is not counted in `available`.
     pub huge_pages: u64,
     pub usage: u64,
     /// The memory in use, without the file cache that the kernel can drop at once.

@@ -16,7 +16,7 @@ pub struct Machine {
     pub memory_bytes: u64,
     pub swap_bytes: u64,
     pub disk_bytes: u64,
-    /// Bytes of huge pages, by page size as Kubernetes names it: `2Mi`.
+    /// The memory that is reserved for huge pages, in bytes, keyed by the page size in Kubernetes' notation, such as `2Mi`.
     pub huge_pages: BTreeMap<String, u64>,
     pub machine_id: String,
     pub system_uuid: String,
@@ -24,7 +24,7 @@ pub struct Machine {
     pub kernel: String,
     pub os_image: String,
     pub architecture: &'static str,
-    /// Whether the agent runs in a user namespace other than the kernel's first one.
+    /// Whether the agent runs in a user namespace other than the initial one.
     pub in_user_namespace: bool,
 }
 

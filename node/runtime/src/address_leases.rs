@@ -154,7 +154,8 @@ fn read(dir: &Path) -> Leases {
     entries.filter_map(lease).collect()
 }
 
-/// Reads the sandbox id from a lease file, which has it in its first line and the device in the second.
+/// Returns the id of the sandbox that holds an IP address, from the lease file of the `host-local` CNI plugin. The file has the id in its
+/// first line and the network device in the second.
 fn holder(lease: &Path) -> io::Result<String> {
     let bytes = std::fs::read(lease)?;
     let text = String::from_utf8_lossy(&bytes);

@@ -132,7 +132,7 @@ impl Runtime {
         });
     }
 
-    /// Runs a task until `stop`, and restarts it if it ends.
+    /// Spawns a background task that gets a CRI client, and restarts the task whenever it ends, until `stop` is cancelled.
     fn spawn<F: Future<Output = ()> + Send + 'static>(
         &self,
         tasks: &TaskTracker,

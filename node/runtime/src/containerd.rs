@@ -47,7 +47,7 @@ use crate::cri::{Cri, Hold};
 
 /// The name of the pause image that is embedded in the binary. The tag changes whenever its bytes do.
 pub const PAUSE_IMAGE: &str = "localhost/xebec/pause:1";
-/// The containerd namespace that CRI looks at.
+/// The containerd namespace in which containerd's CRI plugin keeps its containers and images.
 pub const NAMESPACE: &str = "k8s.io";
 
 /// A receiver of the names of containerd's runtime handlers, which are `None` until containerd has responded.
@@ -73,7 +73,7 @@ pub enum ContainerdError {
     },
     #[error("{action} {path}: {source}")]
     File {
-        /// The action that was attempted, as a verb.
+        /// The file operation that failed, as a verb for the error message.
         action: &'static str,
         path: PathBuf,
         #[source]
@@ -208,7 +208,7 @@ rewriter: registries::Rewriter::default(),
         &self.cri
     }
 
-    /// The socket's path, as `ctr --address` wants it.
+    /// Returns the path of containerd's socket, in the form that `ctr --address` accepts.
     pub fn socket(&self) -> &Path {
         &self.paths.socket
     }

@@ -26,7 +26,7 @@ use transport::Transport;
 
 /// The largest response accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
 const MAX_MESSAGE_BYTES: usize = 40 << 20;
-/// How long an ordinary call may take, as the kubelet's `runtimeRequestTimeout`.
+/// The timeout of an ordinary CRI call, the same as the kubelet's `runtimeRequestTimeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum time to wait for a container to stop.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -93,9 +93,9 @@ pub enum ImageError {
     /// A file could not be read or written.
     #[error("{action} {path}: {source}")]
     File {
-        /// The action that was attempted, as a verb.
+        /// The file operation that failed, as a verb for the error message.
         action: &'static str,
-        /// The file or directory.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
         /// The underlying error.
         #[source]

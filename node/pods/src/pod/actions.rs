@@ -9,15 +9,16 @@ use node_core::waiting::Waiting;
 pub enum KillReason {
     /// The container is killed because its pod's sandbox is gone or is being replaced.
     Replaced,
-    /// The container's spec changed, so a new container replaces it in any case.
+    /// The container is killed because its spec has changed. A new container replaces it, regardless of the restart policy.
     Changed,
-    /// The liveness probe failed.
+    /// The container is killed because its liveness probe failed.
     LivenessProbe,
-    /// The startup probe failed.
+    /// The container is killed because its startup probe failed.
     StartupProbe,
-    /// Another container's exit restarts all containers. This container gets the minimum grace period.
+    /// The container is killed, with the minimum grace period, because the exit of another container has triggered a restart of all
+    /// containers in the pod.
     RestartAll,
-    /// The container is in an unknown state.
+    /// The container is killed because its state in the runtime is unknown.
     Unknown,
 }
 
@@ -39,7 +40,7 @@ pub enum Action {
     },
     /// Run a postStart hook that was interrupted.
     PostStart { id: String, name: String },
-    /// Send changed resources to the runtime.
+    /// Resize the pod in place, by sending its changed requests and limits to the container runtime.
     Resize,
     /// Start a container that was started `restart_count` times before. `crashed_at` is when its previous instance exited.
     Start {

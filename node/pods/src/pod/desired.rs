@@ -14,15 +14,15 @@ pub struct Desired {
     pub pod: Arc<Pod>,
     /// Whether the pod's API object or manifest is gone, so that everything that still runs must be stopped.
     pub gone: bool,
-    /// Whether the pod is confirmed to exist. While it is known only from its checkpoint it may have been deleted, so nothing of it is
-    /// started.
+    /// Whether the pod is confirmed to still exist. A pod that is known only from its checkpoint on disk may have been deleted, so none of
+    /// its containers is started.
     pub(crate) confirmed: bool,
     /// The node's own decision to terminate the pod and mark it Failed, as for an eviction. The pod's object is not deleted from the API.
     pub(crate) termination: Option<Termination>,
     /// Set when the pod must be stopped for a shutdown without being marked Succeeded or Failed. The value is the maximum grace period for
     /// that stop.
     pub(crate) suspension: Option<Duration>,
-    /// The deleted pods whose containers must end before this pod gets a sandbox.
+    /// The deleted pods that share their name or a claim with this pod. Their containers must end before this pod gets a sandbox.
     pub(crate) predecessors: Vec<Predecessor>,
 }
 
@@ -81,7 +81,7 @@ pub struct Progress {
     pub(crate) reclaimed: bool,
     /// Whether the pod has stopped for a shutdown, and its volumes are unmounted.
     pub(crate) suspended: bool,
-    /// The latest status, which the API may not have yet.
+    /// The pod's latest status, which may not have been written to the API server yet.
     pub status: Option<Arc<PodStatus>>,
 }
 

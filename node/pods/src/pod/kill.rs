@@ -25,7 +25,7 @@ use crate::planted::Fault;
 const MINIMUM_GRACE_SECONDS: u64 = 2;
 /// The maximum grace period. A longer one would overflow the agent's clock or the runtime's.
 const MAXIMUM_GRACE_SECONDS: i64 = 365 * 24 * 3600;
-/// The delay before a stop that failed is tried again, while the grace period lasts.
+/// The delay before a failed attempt to stop a container is repeated, as long as the grace period lasts.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Formats the error of a failed runtime call as the kubelet does.
@@ -40,7 +40,7 @@ pub(super) fn failure(action: &str, target: &str, error: &str, status: &tonic::S
 pub(super) struct PreStopHooks(Arc<Mutex<BTreeMap<String, Shared<BoxFuture<'static, ()>>>>>);
 
 impl PreStopHooks {
-    /// Cancels and forgets the hooks of the containers for which `is_kept` is false.
+    /// Cancels and forgets the preStop hooks of the containers for which `is_kept` is false.
     pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
         self.0.lock().retain(|id, _| is_kept(id));
     }

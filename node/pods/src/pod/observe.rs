@@ -197,8 +197,8 @@ fn from_status(status: &ContainerStatus) -> Option<Container> {
     })
 }
 
-/// Adds the containers that were removed from the runtime externally, as exited, until their replacement exists. Otherwise the restart
-/// count would start over, and a container that must not be restarted would run twice.
+/// Adds to `listed` the containers that somebody else has removed from the runtime. Each is listed as exited until its replacement exists.
+/// Otherwise its restart count would start over, and a container that must not be restarted would run twice.
 fn add_removed(
     newest: &mut HashMap<String, Container>,
     listed: &mut Vec<Container>,

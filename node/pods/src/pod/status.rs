@@ -159,7 +159,7 @@ pub(super) fn rejected(pod: &Pod, rejection: &Rejection, now: Timestamp) -> PodS
     }
 }
 
-/// Whether the node writes this condition.
+/// Returns whether the node agent is the one that sets pod conditions of this type.
 pub(crate) fn is_own_condition(type_: &str) -> bool {
     conditions::KUBELET_CONDITIONS.contains(&type_)
 }

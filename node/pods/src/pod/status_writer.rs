@@ -28,7 +28,7 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 /// Writes a pod's status without keeping its worker waiting.
 pub struct StatusWriter {
     latest: watch::Sender<Option<Arc<PodStatus>>>,
-    /// The status that the API had when the writer started.
+    /// The pod's status in the API server at the time when this status writer started.
     first: PodStatus,
     task: AbortOnDropHandle<()>,
 }
@@ -108,10 +108,10 @@ struct Task {
     api: Arc<dyn Api>,
     /// The uid of the object that is written to. A mirror pod that is created again has a different uid.
     uid: Option<String>,
-    /// The status that the API has, as far as is known.
+    /// The pod's status in the API server, as far as the status writer knows.
     written: PodStatus,
     object: watch::Receiver<Option<Arc<Pod>>>,
-    /// The resourceVersion of the last Pod that was read from the channel `object` and whose status was copied into the field `written`.
+    /// The resourceVersion of the last watched Pod whose status this writer has taken as the API server's current one.
     response_version: Option<String>,
 }
 
@@ -172,7 +172,8 @@ impl Task {
         })
     }
 
-    /// Switches this task to the Pod object that the API has now. Returns whether its uid differs from that of the previous object.
+    /// Makes the status writer target the Pod object that the API server has now, which may have been created again. Returns whether its
+    /// uid differs from that of the previous object.
     fn follow_object(&mut self) -> bool {
         let object = self.object.borrow().clone();
         let uid = object.as_ref().and_then(|pod| pod.metadata.uid.clone());

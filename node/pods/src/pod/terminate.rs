@@ -207,7 +207,7 @@ impl Worker {
         }
     }
 
-    /// Returns the worker's next step after a pod could not be stopped: to wait until the kill is retried.
+    /// Returns the next step of a pod's worker after it has failed to stop the pod. The step is to wait until the next attempt is due.
     fn kill_later(&self) -> Next {
         let now = self.deps.clock.now();
         Next::Wait(Some(self.kill_retry.pending(now).unwrap_or(now + RETRY)))

@@ -77,7 +77,7 @@ impl VolumeTask {
         }
     }
 
-    /// Stops the task, and returns when it has ended.
+    /// Stops the task that mounts and refreshes the pod's volumes, and returns when it has ended.
     pub(super) async fn stop(self) {
         self.task.abort();
         let _ = self.task.await;

@@ -67,7 +67,7 @@ pub struct Worker {
     pub(super) last_status: Arc<PodStatus>,
     /// The pod as it was last synced, with the resources allocated to it.
     last_pod: Arc<Pod>,
-    /// Whether `last_status` is based on the status from the API, and not on a checkpoint.
+    /// Whether the pod status in `last_status` is based on the status from the API server, and not on the pod's checkpoint on disk.
     pub(super) is_confirmed: bool,
     /// Whether the pod's current spec and `last_status` have been saved to its checkpoint.
     is_saved: bool,
@@ -248,7 +248,8 @@ impl Worker {
         }
     }
 
-    /// Decides that the pod ends as Failed, unless its end is already decided.
+    /// Records that the pod must terminate with the phase Failed. Does nothing if the pod has finished or the node is already terminating
+    /// it.
     pub(super) fn fail(&mut self, termination: &Termination) {
         if self.termination.is_some()
             || spec::is_pod_phase_terminal(self.last_status.phase.as_deref())
@@ -310,7 +311,7 @@ impl Worker {
         }
     }
 
-    /// Computes the status and has it written.
+    /// Computes the pod's status, and passes it to the task that writes it to the API server.
     pub(super) fn report(&mut self, pod: &Pod, now: Timestamp) {
         self.observed.holds_devices = self.deps.resources.holds_devices(spec::uid(pod));
         let mut status = status::generate(
@@ -492,7 +493,8 @@ impl Worker {
         )
     }
 
-    /// Returns the actions that are due now, and the time at which the next deferred action is due.
+    /// Splits a pod's `actions` by when they are due. Returns the actions that are due now, and the time at which the earliest of the
+    /// others is due.
     fn defer_until_due(
         &mut self,
         pod: &Pod,

@@ -29,7 +29,7 @@ pub(super) enum Outcome {
     /// The probe succeeded, with a warning for the container's owner.
     Warning(String),
     Failure(String),
-    /// The check itself could not be made.
+    /// The probe could not be executed, so it has neither succeeded nor failed.
     Unknown(String),
 }
 

@@ -142,7 +142,8 @@ impl Target {
         format!("{scheme}://{}{}", self.authority(), self.path)
     }
 
-    /// Returns this target without TLS, and without the credentials that TLS was meant to protect.
+    /// Returns this HTTP request target with plain HTTP instead of HTTPS. The `Authorization` header is removed, so that it is not sent
+    /// unencrypted.
     pub(crate) fn without_tls(&self) -> Target {
         let mut plain = Target {
             https: false,

@@ -68,7 +68,7 @@ struct Inhibitor<'a> {
     shutdown: Shutdown,
     delay: Duration,
     drop_in: &'a Path,
-    /// The inhibitor lock. logind keeps it through its own restarts and those of D-Bus.
+    /// The logind inhibitor lock that delays a shutdown. It stays valid when logind or D-Bus restarts.
     lock: Option<OwnedFd>,
     backoff: Backoff,
 }

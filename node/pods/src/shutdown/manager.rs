@@ -165,7 +165,8 @@ impl Manager {
         killed.then(|()| reclaimed).boxed()
     }
 
-    /// Waits for a group of pods to stop, and also for their volumes to be unstaged, since their CSI drivers are stopped in a later group.
+    /// Waits during a node shutdown for one priority group of pods to stop. It also waits for their volumes to be unstaged, since their CSI
+    /// drivers are stopped in a later group.
     async fn wait_for(&self, stops: Vec<BoxFuture<'static, ()>>, period: Duration) {
         let pods = stops.len();
         tracing::info!(pods, grace_period = ?period, "stopping a group of pods");
@@ -179,8 +180,8 @@ impl Manager {
         }
     }
 
-    /// Stops the remaining containers, since systemd would wait 90 s for any that ignores SIGTERM. Pods in `stopped` have already had their
-    /// grace period.
+    /// Stops the containers that still run at the end of a node shutdown, since systemd would wait 90 s for any that ignores SIGTERM. The
+    /// pods in `stopped` have already had their grace period.
     async fn stop_remaining(&self, stopped: &HashSet<String>) {
         let cri = &self.pods.deps.runtime;
         let mut sandboxes = cri.list_sandboxes(&[]).await.unwrap_or_default();

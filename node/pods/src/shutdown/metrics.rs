@@ -45,7 +45,8 @@ fn show([start, end]: [f64; 2]) {
     END.with([]).set(end);
 }
 
-/// Saves the start and end time of a shutdown, without a sync, which would take time from the pods. A torn file reads as no shutdown.
+/// Saves the start and end time of a node shutdown to a file. The file is not synced, since that would use up time that the pods need to
+/// stop. A partly written file is read as if there had been no shutdown.
 fn save(data_dir: &Path, times: [f64; 2]) {
     show(times);
     if let Err(error) = std::fs::write(data_dir.join(FILE), format!("{times:?}")) {

@@ -14,7 +14,7 @@ const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// The extra time that each group of pods gets during a node shutdown after its grace period. It is for killing the containers that still
 /// run and for unmounting volumes.
 pub(super) const UNMOUNT_TIME: Duration = Duration::from_secs(10);
-/// The time allowed for the shutdown's steps before the first group of pods and after the last.
+/// The time that a graceful node shutdown allows for its work before it stops the first group of pods and after it has stopped the last.
 const OTHER_STEPS: Duration = Duration::from_secs(15);
 
 /// The plan for a graceful node shutdown: groups of pods by priority, each with its grace period, the lowest priority first. There is at

@@ -1,4 +1,4 @@
-//! The invariants that must hold at each step of the agent, and those that must hold once the faults have ended.
+//! The invariants that the pod simulation checks. Some must hold at each step of the agent, and others once no more faults are injected.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) const PROBES_KEEP_PHASE: &str = "probes keep their phase through a re
 pub(super) const SUCCESSOR_WAITS: &str = "no pod runs beside a deleted one of its name or claim";
 pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop hook once";
 
-/// The default period of probes, in milliseconds. A probe may be sent `PROBE_TOLERANCE_MILLIS` late.
+/// The default period of container probes, in milliseconds. The simulation accepts a probe that is up to `PROBE_TOLERANCE_MILLIS` late.
 const PROBE_PERIOD_MILLIS: i64 = 10_000;
 const PROBE_TOLERANCE_MILLIS: i64 = 10;
 

@@ -1,4 +1,4 @@
-//! Fake volumes, cgroups, devices, addresses and images. They record what each pod holds.
+//! Fake volumes, cgroups, devices, addresses and images for the pod simulation. They record which of these resources each pod holds.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -17,7 +17,8 @@ use super::invariants::{CONVERGES, NOTHING_LEFT, RESTARTS_OFFLINE};
 use super::world::{Faults, State, Subject, World};
 use crate::interfaces::Volumes;
 
-/// The time that the node gets to settle. It is longer than the longest backoffs of an init container, a sidecar and a container together.
+/// The time that the simulated node gets to converge. It is longer than the maximum restart backoffs of an init container, a sidecar and a
+/// regular container added together.
 const SETTLE_SECONDS: u32 = 1000;
 
 #[derive(Debug, Clone, Copy)]
@@ -194,7 +195,7 @@ impl State {
         self.pick(2..10)
     }
 
-    /// Chooses a random pod for an event, logs the event, and returns the pod's uid.
+    /// Chooses the random pod to which a simulated event will happen, logs the event, and returns the pod's uid.
     fn announce(&mut self, event: Event) -> String {
         let uid = self.choose(&Vec::from_iter(self.pods.keys().cloned()));
         self.log(format_args!("** {event:?} {uid}"));

@@ -1,4 +1,5 @@
-//! The state of the simulated machine and cluster, which outlasts the agent, and the delays and failures of all calls.
+//! The simulated machine and cluster, whose state survives restarts of the simulated agent. This module also injects delays and failures
+//! into the agent's calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -55,7 +56,7 @@ pub(super) struct Subject {
     pub is_gone: bool,
     /// The shortest termination grace period that has been requested for this simulated pod, in seconds.
     pub grace: i64,
-    /// Whether the pod may end: it was deleted, evicted or shut down, or has a deadline.
+    /// Whether the simulation accepts that this pod terminates, because it was deleted, evicted or shut down, or has a deadline.
     pub may_end: bool,
     pub must_end: bool,
     /// Whether the simulation accepts restarts of the pod's containers, because the pod's spec has changed, its sandbox has died, or the
@@ -70,7 +71,7 @@ pub(super) struct Subject {
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// The percentage of calls that are slow.
+    /// The percentage of the agent's calls that the simulation makes slow.
     pub slow: u64,
     pub failing: u64,
     pub no_masters: bool,
@@ -215,7 +216,8 @@ impl World {
         self.state.lock()
     }
 
-    /// Simulates one direction of a call, which takes time and may fail.
+    /// Simulates the transit of one request or response between the agent and a service that it calls. The transit takes a random time and
+    /// may fail.
     pub async fn transit(&self) -> Result<(), Status> {
         let (millis, fails) = {
             let state = &mut *self.state();

@@ -59,7 +59,7 @@ pub(super) struct Manifests {
 }
 
 impl Manifests {
-    /// Creates the set of manifests, starting from `saved`, the static pods of an earlier run.
+    /// Creates the set of static pod manifests. It initially holds `saved`, the static pods from before the agent's restart.
     pub(super) fn new(read: ReadStaticPod, node_name: &str, saved: &[Pod]) -> Manifests {
         let known = |pod: &Pod| {
             let manifest = Manifest {
@@ -149,7 +149,7 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Fills in the fields that every static pod has.
+/// Adds the annotations, the toleration and the other fields that every static pod has to a pod that was read from the manifest `file`.
 fn complete(mut pod: Pod, file: &Path) -> Pod {
     let hash = spec::uid(&pod).to_owned();
     let annotations = pod.metadata.annotations.get_or_insert_default();

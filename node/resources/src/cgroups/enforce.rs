@@ -20,7 +20,8 @@ use crate::allocation::Allocations;
 
 /// How often the cgroup limits are read from the kernel. They must be polled, because the kernel does not report changes to them.
 const PERIOD: Duration = Duration::from_secs(30);
-/// The delay before the CPU weights are updated, so that pods which start together cause only one update.
+/// The delay before the CPU weights of the cgroups are updated after a change of pods, so that pods which start together cause only one
+/// update.
 const SETTLE: Duration = Duration::from_millis(200);
 const FIX: &str = "check that /sys/fs/cgroup is writable, and with the systemd driver that `systemctl status` responds";
 

@@ -20,7 +20,7 @@ pub(super) const CLASSES: [QosClass; 3] = [
 pub enum Cgroup {
     /// `kubepods`: all pods together.
     Pods,
-    /// The cgroup of a QoS class. Guaranteed pods have no cgroup of their class, so for them this is `kubepods`.
+    /// The cgroup that contains the pods of one QoS class. The class Guaranteed has no cgroup of its own, so for it this is `kubepods`.
     Class(QosClass),
     /// The cgroup of a pod, identified by its QoS class and uid.
     Pod(QosClass, String),

@@ -15,7 +15,7 @@ const DEFAULT_PIDS: u64 = 2000;
 /// exclusively to a container, and any nonzero amount reserves a whole CPU.
 const DEFAULT_STATIC_CPU_MILLIS: u64 = 100;
 
-/// An amount of each resource that can be reserved.
+/// Amounts of CPU, memory, ephemeral storage and process ids, which are the resources that a node can reserve for the system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Reserve {
     pub cpu_millis: u64,
@@ -112,7 +112,8 @@ impl Reservations {
         self.system.combine(self.kube, u64::saturating_add)
     }
 
-    /// Returns an error if the reservations leave pods nothing of a resource. A capacity that could not be read is not checked.
+    /// Returns an error if the system reservations use up all of a resource, so that none is left for pods. All of the CPU may be reserved,
+    /// but no more. A capacity that could not be read is not checked.
     pub fn check(&self, capacity: Reserve) -> Result<(), OverReserved> {
         type Row = (&'static str, &'static str, fn(Reserve) -> u64);
         let rows: [Row; 4] = [

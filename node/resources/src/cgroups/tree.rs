@@ -8,7 +8,7 @@ use super::limit::Limit;
 use super::{CgroupError, limit};
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// Controllers whose limits are written for pods.
+/// The cgroup controllers through which the agent limits pods.
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ impl Tree {
         directory.join(limit.file(self.unified))
     }
 
-    /// Reads a cgroup's current limit of this kind.
+    /// Reads the current value of one limit of the cgroup at `path`. The variant of `kind` selects the limit.
     pub(super) fn read(&self, path: &str, kind: Limit) -> Option<u64> {
         limit::parse(&std::fs::read_to_string(self.file(path, kind)).ok()?)
     }

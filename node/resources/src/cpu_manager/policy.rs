@@ -101,7 +101,7 @@ impl StaticPolicy {
         &free | &self.reserved
     }
 
-    /// Chooses the pod's exclusive CPUs. It keeps its current CPUs if they still match its requests.
+    /// Chooses the exclusive CPUs for a pod's containers. The pod keeps its current CPUs if they still match its requests.
     pub(super) fn assign(
         &self,
         pod: &Pod,
@@ -168,8 +168,8 @@ impl StaticPolicy {
         })
     }
 
-    /// Drops from a checkpoint the pods whose CPUs no longer exist, are reserved, or belong to another pod. They get new CPUs when they are
-    /// added.
+    /// Removes a pod from the CPU `assignments` that were loaded from a checkpoint if its CPUs no longer exist, are reserved, or belong to
+    /// another pod. Such a pod gets new CPUs when it is added again.
     pub(super) fn validate(&self, assignments: &mut Assignments) {
         let mut free = self.allocatable();
         assignments.retain(|_, assignment| {

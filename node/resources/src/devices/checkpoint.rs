@@ -25,8 +25,8 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Loads the state, and passes it through `after_reboot` if it was written in an earlier boot. An unreadable file gives the default
-    /// state.
+    /// Loads the device state from the checkpoint file. If the file was written before the last reboot, `after_reboot` is applied to the
+    /// state. If the file is unreadable, the result is the default state.
     pub(super) fn load<T: DeserializeOwned + Default>(&self, after_reboot: fn(&mut T)) -> T {
         let read =
             || -> io::Result<File<T>> { Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?) };
@@ -46,7 +46,7 @@ impl Checkpoint {
         }
     }
 
-    /// Writes the state durably, unless the file already has it.
+    /// Writes `state` durably to the device checkpoint file, unless the file already has this content.
     pub(super) fn save(&self, state: &impl Serialize) -> Result<(), CheckpointError> {
         let boot_id = self.boot_id.clone();
         let write = || -> io::Result<()> {

@@ -153,7 +153,7 @@ impl Dra {
         Ok(self.checkpoint.save(&*claims)?)
     }
 
-    /// Calls each driver once, with all claims that it has yet to prepare.
+    /// Prepares ResourceClaims by calling each of their DRA drivers once, with all the claims that this driver has not prepared yet.
     async fn prepare_claims(&self, claims: &[Claim]) -> Result<(), ClaimError> {
         let _guards = lock_all(claims).await;
         let unprepared = |claim: &Claim| self.claims.lock().unprepared_drivers(&claim.uid);

@@ -43,7 +43,7 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
 pub struct Capacity {
     pub total: usize,
     pub healthy: usize,
-    /// Whether the resource's plugin is connected and has listed its devices.
+    /// Whether the device plugin for this extended resource is connected and has listed its devices.
     pub registered: bool,
 }
 
@@ -212,7 +212,7 @@ impl DevicePlugins {
         self.capacities.subscribe()
     }
 
-    /// Applies a change to the state, and publishes the resulting capacities.
+    /// Applies `change` to the device manager's state, and publishes the resulting number of devices of each extended resource.
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -225,7 +225,7 @@ impl DevicePlugins {
         }
     }
 
-    /// Records that a plugin has connected. It replaces any other plugin of the same resource.
+    /// Records that a device plugin has connected. It replaces any other plugin for the same extended resource.
     fn connected(&self, endpoint: &Arc<Endpoint>) {
         self.update(|state| {
             let resource = state.resources.entry(endpoint.resource.clone());
@@ -235,7 +235,7 @@ impl DevicePlugins {
         });
     }
 
-    /// Applies a plugin's update to its resource, but only while it is the current plugin of that resource.
+    /// Applies an update from a device plugin to the extended resource that it provides. Does nothing if another plugin has replaced it.
     fn update_resource(&self, endpoint: &Arc<Endpoint>, change: impl FnOnce(&mut Resource)) {
         self.update(|state| {
             let resource = state.resources.get_mut(&endpoint.resource);
@@ -275,14 +275,14 @@ impl DevicePlugins {
         }
     }
 
-    /// Notes that a device plugin serves this resource.
+    /// Records that a device plugin provides the extended resource `name`.
     pub(super) fn add_resource(&self, name: &str) {
         self.update(|state| {
             state.resources.entry(name.into()).or_default();
         });
     }
 
-    /// Notes that a running container has these devices.
+    /// Records that an already running container has the devices `ids` of the device plugin for `resource`.
     pub(super) fn adopt(&self, uid: &str, container: &str, resource: &str, ids: Ids) {
         let mut state = self.state.lock();
         let assignment = state.assignments.entry(uid, container, resource);
@@ -392,7 +392,7 @@ impl DevicePlugins {
         all.map(|(name, a)| (name.clone(), a.ids.clone())).collect()
     }
 
-    /// All healthy devices, by resource.
+    /// Returns the IDs of all healthy devices of device plugins, keyed by resource name.
     pub(super) fn allocatable(&self) -> BTreeMap<String, BTreeSet<String>> {
         let state = self.state.lock();
         let all = state.resources.iter();

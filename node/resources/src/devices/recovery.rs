@@ -18,7 +18,7 @@ const ANNOTATION: &str = "xebec.io/devices";
 /// which a restarted agent recovers the allocation.
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// The container's device IDs, by resource.
+    /// The IDs of the devices that device plugins have allocated to the container, keyed by resource name.
     resources: BTreeMap<String, BTreeSet<String>>,
     /// All claims of the container's pod.
     claims: Vec<Claim>,

@@ -125,7 +125,8 @@ impl RunOptions {
         environment.splice(..0, added);
     }
 
-    /// Adds these options to a container's configuration, except for the environment variables.
+    /// Adds the mounts, annotations and other settings for a container's devices to its CRI configuration. The environment variables are
+    /// not added here.
     pub fn apply(self, config: &mut cri::ContainerConfig) {
         for (key, value) in self.annotations {
             config.annotations.entry(key).or_insert(value);

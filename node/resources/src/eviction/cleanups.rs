@@ -11,7 +11,7 @@ use super::rules::Shortage;
 pub(super) struct Cleanup {
     pub(super) signal: Signal,
     pub(super) used: u64,
-    /// The time from which the cleanup counts as stuck.
+    /// The time from which the cleanup of the evicted pod counts as stuck.
     pub(super) deadline: Instant,
 }
 

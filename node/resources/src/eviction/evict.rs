@@ -20,7 +20,7 @@ pub(super) const HARD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Why and how a pod is evicted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Eviction {
-    /// The signal that caused the eviction, as the label of the metric.
+    /// The eviction signal that caused this eviction, as it appears in the label of the eviction metric.
     pub(super) signal: &'static str,
     pub(super) message: String,
     pub(super) annotations: BTreeMap<String, String>,

@@ -24,7 +24,7 @@ use super::measure::{Owner, Storage};
 use super::trend::{MAX_INTERVAL, STEADY_INTERVAL};
 
 const STORAGE: &str = "ephemeral-storage";
-/// The factor by which the pause after measuring disk usage exceeds the time that the measurement took. The pause is at most a minute.
+/// After measuring the pods' disk usage, the agent pauses this many times as long as the measurement took, but at most for a minute.
 const PAUSE_FACTOR: u32 = 50;
 
 /// Evicts the pods that exceed their ephemeral storage limits. It measures their usage every 10 s, and sooner when `disk_fills` signals

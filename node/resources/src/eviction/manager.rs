@@ -31,9 +31,10 @@ use super::{Conditions, Pressure, limits, measure, metrics, rank};
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long eviction waits for garbage collection to free space. After that, pods are evicted while the collection continues.
 const GC_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for disk space to be freed, since containerd deletes the files of layers in the background after it has responded.
+/// How long eviction waits for disk space to become free after a deletion. containerd responds first, and then deletes the files of layers
+/// in the background.
 const DISK_SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the kernel to free the memory and the ids of dead processes.
+/// How long eviction waits for the kernel to free the memory and the process ids of killed processes.
 const KERNEL_SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state that the eviction loops of all node conditions share.

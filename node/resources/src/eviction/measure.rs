@@ -34,7 +34,7 @@ const POD_FILES: [&str; 2] = ["etc-hosts", "containers"];
 pub(super) enum Owner {
     Pod,
     Volume(String),
-    /// The writable layer or the logs of the container with this name.
+    /// The disk usage belongs to the writable layer or the logs of the container with this name.
     Container(String),
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn storage(deps: &Arc<Dependencies>, pods: Vec<Arc<Pod>>) -> Op
 /// The writable layer of a running container.
 enum Layer {
     Directory(PathBuf),
-    /// The layer's size as the runtime last measured it, for snapshotters other than overlayfs.
+    /// The size of a container's writable layer as the runtime last measured it. It is used with snapshotters other than overlayfs.
     Reported(Size),
 }
 

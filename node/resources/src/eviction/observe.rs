@@ -57,7 +57,7 @@ impl Observer {
         ["/".to_owned(), cgroups.path(&Cgroup::Pods)].map(|path| Group::new(cgroups, path))
     }
 
-    /// Reads a signal's capacity and free amount. Returns `None` if the signal has no limit, or cannot be read.
+    /// Reads the capacity and the free amount for an eviction signal. Returns `None` if the signal has no limit, or cannot be read.
     pub(super) fn observe(&self, signal: Signal) -> Option<Supply> {
         let disk = |part: fn(DiskSpace) -> Usage| {
             let usage = part(DiskSpace::of(self.filesystem(signal)).ok()?);

@@ -33,7 +33,7 @@ impl Candidate {
     }
 }
 
-/// Returns the amount of a resource below which usage is negligible for a node.
+/// Returns the amount of `resource` below which a pod's usage is too small to matter for eviction.
 pub(super) fn negligible(resource: Resource) -> u64 {
     match resource {
         Resource::Memory | Resource::Disk => 1 << 20,

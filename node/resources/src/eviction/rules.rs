@@ -26,7 +26,7 @@ pub(super) enum Kind {
     /// One of [`STORE_THRESHOLDS`], which keep resources free for a master's store. It is a hard threshold, but does not evict pods whose
     /// eviction would free almost nothing.
     Store,
-    /// A soft threshold with its grace period.
+    /// A soft eviction threshold, with the time for which it must be met before a pod is evicted.
     Soft(Duration),
 }
 
@@ -50,7 +50,7 @@ struct Rule {
     supply: Option<Supply>,
     trend: Trend,
     met_since: Option<Instant>,
-    /// Whether the threshold is met and its grace period is over.
+    /// Whether this eviction threshold is met and its grace period is over.
     is_due: bool,
 }
 

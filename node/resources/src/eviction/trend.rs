@@ -12,7 +12,7 @@ pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between two measurements of the eviction signals, as long as no signal is falling towards its threshold.
 pub(super) const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(50);
-/// A signal counts as falling if it would reach its threshold within this number of seconds.
+/// An eviction signal, such as available memory, counts as falling if it would reach its threshold within this number of seconds.
 const FALLING_SECONDS: u64 = 60;
 /// The time in seconds that the shortest graceful termination of a pod takes.
 const TERMINATION_SECONDS: u64 = 3;

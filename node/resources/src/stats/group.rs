@@ -11,7 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::pressure::Pressure;
 use crate::cgroups::Cgroups;
 
-/// The value from which a cgroup limit means unlimited: cgroup v1 shows its largest number, rounded to pages.
+/// The smallest value of a cgroup limit that is treated as unlimited. cgroup v1 shows an unlimited limit as its largest number, rounded to
+/// pages.
 const UNLIMITED: u64 = 1 << 62;
 /// The length of a tick in the CPU accounting of cgroup v1, in nanoseconds.
 const TICK: u64 = 10_000_000;
@@ -27,7 +28,7 @@ pub struct Group {
     pids: PathBuf,
 }
 
-/// CPU time and throttling.
+/// The CPU statistics of a cgroup: the CPU time used, the limits, and the throttling.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CpuStats {
     pub total: u64,
@@ -108,7 +109,7 @@ impl Group {
         }
     }
 
-    /// CPU time since the group was made.
+    /// Returns the CPU time that this cgroup has used since its creation, in nanoseconds.
     pub fn cpu_time(&self) -> Option<u64> {
         number(&self.cpuacct.join("cpuacct.usage")).or_else(|| {
             let stat = Flat::read(&self.cpu.join("cpu.stat"))?;
@@ -230,7 +231,7 @@ impl Group {
         Pressure::read(&self.cpu.join(format!("{resource}.pressure")))
     }
 
-    /// Sends SIGKILL to all processes in the group and below it.
+    /// Sends SIGKILL to all processes in this cgroup and in the cgroups below it.
     pub fn kill(&self) {
         let file = OpenOptions::new()
             .write(true)
@@ -240,7 +241,7 @@ impl Group {
         }
     }
 
-    /// The ids of the processes in the group itself.
+    /// Returns the ids of the processes in this cgroup, without those in its child cgroups.
     pub fn processes(&self) -> Vec<u32> {
         let text = text(&self.memory.join("cgroup.procs")).unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).collect()

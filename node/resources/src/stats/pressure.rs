@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 /// The pressure stall information for one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Pressure {
-    /// The time in which at least one process was stalled.
+    /// The time during which at least one process was stalled, waiting for the resource. It is the `some` line of a pressure stall file.
     pub some: Stall,
-    /// The time in which all processes were stalled.
+    /// The time during which all processes were stalled at once, waiting for the resource. It is the `full` line of a pressure stall file.
     pub full: Stall,
 }
 

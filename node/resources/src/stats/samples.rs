@@ -43,7 +43,7 @@ pub struct Rate {
     pub window: SignedDuration,
 }
 
-/// The samples of the last minute.
+/// The samples of CPU time from the last minute, from which usage rates are computed.
 #[derive(Debug, Default)]
 pub struct Samples(Mutex<VecDeque<Sample>>);
 
@@ -61,7 +61,7 @@ impl Samples {
         preferred.or_else(|| usable.next()).cloned()
     }
 
-    /// Stores a sample, unless the previous sample is less than a second old.
+    /// Stores a sample of CPU times, unless the previous sample is less than a second old.
     pub(crate) fn keep(&self, sample: Sample) {
         let mut samples = self.0.lock();
         let is_new = samples

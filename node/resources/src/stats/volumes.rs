@@ -21,7 +21,7 @@ use crate::host::Filesystem;
 const STATS_TTL: Duration = Duration::from_secs(60);
 /// The time after which a cached size that nobody requests is dropped.
 const UNUSED_TTL: Duration = Duration::from_secs(600);
-/// The time after which a directory is measured again if its previous measurement has not finished.
+/// The time after which a directory's disk usage is measured again even though its previous measurement has not finished.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a statistics request waits for volume sizes that are still being measured.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);

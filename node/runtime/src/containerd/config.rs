@@ -17,7 +17,7 @@ use crate::containerd::PAUSE_IMAGE;
 /// The program that containerd starts for each pod.
 pub const SHIM: &str = "containerd-shim-runc-v2";
 pub(super) const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
-/// The plugin under which containerd 2 has its settings for images.
+/// The name of the containerd plugin whose configuration section holds the image settings in containerd 2.
 pub(super) const IMAGES_PLUGIN: &str = "io.containerd.cri.v1.images";
 /// Where an operator writes `hosts.toml` files by hand.
 pub(super) const HOSTS_DIR: &str = "/etc/containerd/certs.d";

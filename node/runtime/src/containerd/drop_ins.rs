@@ -15,7 +15,7 @@ use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
 /// The directory with the drop-in configuration files of the containerd that is installed on the machine itself. Installers of container
 /// runtimes, such as NVIDIA's, write their files there.
 pub(super) const MACHINE_FOLDER: &str = "/etc/containerd/conf.d";
-/// The plugin under which version 3 of the configuration format has the CRI settings that are not about images.
+/// The name of the plugin whose section holds the CRI settings, except those for images, in version 3 of containerd's configuration format.
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
 /// The containerd configuration keys that are in the images plugin in configuration version 3, but in the CRI plugin in version 2. Each is
 /// given with the path of its table within version 2's CRI plugin.
@@ -30,7 +30,8 @@ const IMAGE_KEYS: [(&str, &[&str]); 9] = [
     ("image_pull_with_sync_fs", &[]),
     ("stats_collect_period", &[]),
 ];
-/// The configuration keys that the agent relies on and that drop-in files may not set, each with advice on what to do instead.
+/// The keys of containerd's configuration that the agent relies on, and that drop-in files therefore may not set. Each comes with advice on
+/// what to do instead.
 const RESERVED: [(&[&str], &str); 7] = [
     (&["root"], "use --data-dir"),
     (&["state"], "remove it"),
@@ -47,7 +48,7 @@ const RESERVED: [(&[&str], &str); 7] = [
     ),
 ];
 
-/// The reason why a drop-in file is left out. The error never quotes the file, which may hold passwords.
+/// The reason why a drop-in file is left out of containerd's configuration. The error never quotes the file, which may hold passwords.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DropInError {
     #[error(transparent)]
@@ -81,7 +82,7 @@ impl DropIn {
         })
     }
 
-    /// Returns `config` with this file's keys merged in.
+    /// Returns containerd's configuration `config` with the keys of this drop-in file merged into it.
     pub(super) fn apply(&self, config: &Table, systemd_cgroup: bool) -> Result<Table, DropInError> {
         let mut merged = config.clone();
         let mut table = self.parse()?;
@@ -147,8 +148,8 @@ pub(super) fn list(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Translates the plugin settings from version 3 of the format to version 2. Keys that only version 3 has stay where they are, and
-/// containerd 2 finds them there.
+/// Translates the plugin settings of a containerd configuration from version 3 of the format to version 2. Keys that exist only in version
+/// 3 are not moved, and containerd 2 still reads them.
 fn translate_version_3(plugins: &mut Table) -> Result<(), DropInError> {
     let mut cri = match plugins.remove(RUNTIME_PLUGIN) {
         None => Table::new(),
@@ -220,8 +221,8 @@ impl Search {
         }
     }
 
-    /// Records that containerd has started and responds. The drop-in file that was left out most recently is then taken to be the cause of
-    /// the failed starts. The other files that were left out are included again at the next start.
+    /// Records that containerd has started and responds. If drop-in configuration files were left out after failed starts, the one that was
+    /// left out last is taken to be the cause. The others are included again at the next start.
     pub(super) fn started(&mut self) {
         match self.suspects.pop() {
             None => self.warned.clear(),

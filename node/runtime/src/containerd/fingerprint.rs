@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use super::config::MachineFacts;
 
 pub(super) const VARIABLE: &str = "XEBEC_CONTAINERD_FINGERPRINT";
-/// The variables that decide how containerd reaches registries.
+/// The environment variables that affect how containerd connects to image registries.
 const REGISTRY_VARIABLES: [&str; 8] = [
     "HTTP_PROXY",
     "HTTPS_PROXY",

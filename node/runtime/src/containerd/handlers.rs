@@ -10,11 +10,11 @@ use super::ContainerdError;
 use super::config::{CRI_PLUGIN, path_value, table_at};
 
 pub(super) const DEFAULT: &str = "runc";
-/// The shim of all runtimes that have runc's command line.
+/// The containerd shim for all runtimes whose command line is compatible with runc's.
 const RUNC_SHIM: &str = "io.containerd.runc.v2";
 const KATA_SHIM: &str = "io.containerd.kata.v2";
-/// The directory in which NVIDIA's GPU operator installs its runtime. It takes precedence over the host's runtime, which does not know the
-/// operator's driver.
+/// The directory in which NVIDIA's GPU operator installs its container runtime. That runtime is preferred to one that is installed on the
+/// host, which does not know about the GPU driver that the operator has installed.
 const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
 pub(super) const RUNTIMES: [&str; 4] = ["plugins", CRI_PLUGIN, "containerd", "runtimes"];
 pub(super) const SYSTEMD_CGROUP: &str = "SystemdCgroup";

@@ -18,7 +18,8 @@ use crate::containerd::NAMESPACE;
 use crate::cri::Cri;
 
 const PERIOD: Duration = Duration::from_secs(300);
-/// The delay between the two checks in which a shim must have no container to count as leaked, since a shim that is exiting is not leaked.
+/// The delay between two checks for leaked containerd shims. A shim counts as leaked only if it has no container in both, since it may just
+/// be exiting during the first.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(15);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The directory of the shims' sockets, each of which is named by a hash of the shim's arguments.
@@ -55,8 +56,8 @@ pub(crate) async fn sweep_shims(cri: Cri) {
     }
 }
 
-/// Returns the shims that serve no container. The processes are listed first, because containerd records a container before it starts the
-/// shim.
+/// Returns the containerd shims that serve no container. Shim processes are listed before containers, so that a new shim does not appear
+/// unused: containerd records a container before it starts the container's shim.
 async fn unused_shims(cri: &Cri) -> Result<Vec<Shim>, Status> {
     let socket = cri.socket().to_owned();
     let listed = tokio::task::spawn_blocking(move || shims_of(&socket)).await;
@@ -114,7 +115,7 @@ fn parent(pid: Pid) -> Option<Pid> {
     Pid::from_raw(stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?)
 }
 
-/// Kills the shim and the `runc init` that may wait below it, and removes their files.
+/// Kills a leaked containerd shim and any `runc init` process that is waiting as its child, and removes their files.
 async fn end(shim: &Shim) {
     // The process id may have been reused since the listing.
     let process = Process::of(shim.pid).ok();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The size in bytes above which containerd's log is rotated.
 const MAX_BYTES: u64 = 10 * 1024 * 1024;
-/// How much of the log's end is searched for a fatal error.
+/// The number of bytes at the end of containerd's log that are searched for a fatal error.
 const TAIL_BYTES: u64 = 16 * 1024;
 /// The number of final log lines that are searched for a fatal error, since other threads may log a few lines after it.
 const FATAL_WITHIN_LINES: usize = 10;

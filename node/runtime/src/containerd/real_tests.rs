@@ -67,7 +67,7 @@ fn sandbox_config(name: &str, logs: &Path) -> cri::PodSandboxConfig {
     }
 }
 
-/// Starts a container of the example's image in a sandbox.
+/// Creates and starts a test container in a sandbox, and returns the container's id.
 async fn start(
     cri: &Cri,
     sandbox: &str,
@@ -274,7 +274,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     );
 }
 
-/// Imports an image archive that arrives by a hard link, which inotify does not report as written.
+/// Checks that the agent imports an image archive that is put into its folder as a hard link, for which inotify reports no write.
 async fn import(agent: &Agent) {
     let archive = agent.dir.join("example.tar");
     let built = Command::new(script()).arg(&archive).status();

@@ -17,7 +17,7 @@ use crate::cri::Cri;
 
 /// The label on every container and sandbox that CRI has created.
 const CRI_LABEL: &str = "io.cri-containerd.kind";
-/// The names of the container extensions in which CRI keeps its own records, as JSON.
+/// The names of the extensions of a containerd container in which containerd's CRI plugin stores its own metadata, as JSON.
 const CRI_EXTENSIONS: [&str; 2] = [
     "io.cri-containerd.container.metadata",
     "io.cri-containerd.sandbox.metadata",

@@ -39,7 +39,8 @@ type Unknown = BTreeMap<String, IgnoredAny>;
 struct File {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
-    /// The key `auths`, which k3s does not use. Programs that generate the file write it because k3s' Go type has that field.
+    /// The key `auths` of `registries.yaml`, which k3s does not use. Programs that generate the file write the key because k3s' Go type has
+    /// that field.
     auths: Option<Unknown>,
     #[serde(flatten)]
     unknown: Unknown,
@@ -96,7 +97,7 @@ impl File {
         all.filter_map(|(host, config)| Some((host.as_str(), config.as_ref()?)))
     }
 
-    /// Returns one warning for each key in the file that has no effect.
+    /// Returns one warning for each key in `registries.yaml` that has no effect.
     fn warnings(&self) -> Vec<String> {
         // Any other key may be a URL with a password, and is reported as an error.
         let is_shown = |host: &str| host == WILDCARD || hosts::is_host(host);
@@ -189,11 +190,12 @@ pub(super) struct Registries {
 /// The problems found in a `registries.yaml`. Each text begins with the file's name.
 #[derive(Debug, Default)]
 pub struct RegistryFindings {
-    /// The errors that make the file unusable.
+    /// The errors that make `registries.yaml` unusable as a whole.
     pub errors: Vec<String>,
-    /// The kind of the I/O error, if the file cannot be read.
+    /// The kind of the I/O error, if `registries.yaml` cannot be read.
     pub read_error: Option<io::ErrorKind>,
-    /// The warnings about keys that have no effect, or entries that cannot be used. As in k3s, the rest takes effect.
+    /// The warnings about keys in `registries.yaml` that have no effect, and about entries that cannot be used. As in k3s, the rest of the
+    /// file takes effect.
     pub warnings: Vec<String>,
 }
 

@@ -20,7 +20,8 @@ const FILES_PER_PIECE: usize = 4;
 pub(super) struct Reserve(pub(super) PathBuf);
 
 impl Reserve {
-    /// Returns whether the disk has `times` times as many free bytes and inodes as the full disk space reserve for containerd takes.
+    /// Returns whether the disk has at least `times` times the free bytes and inodes that the placeholder files take, which reserve space
+    /// for containerd.
     fn fits(&self, times: u64) -> bool {
         let Ok(disk) = DiskSpace::of(self.0.parent().unwrap_or(Path::new("/"))) else {
             return true;

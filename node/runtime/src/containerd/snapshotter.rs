@@ -15,7 +15,8 @@ const NATIVE: &str = "native";
 /// The file that records the chosen snapshotter. It is in containerd's root, so that it is removed with the snapshots.
 const RECORD: &str = "xebec-snapshotter";
 
-/// Chooses the snapshotter: `named`, else the one used so far, else the best that the disk supports. `root` is containerd's root directory.
+/// Chooses containerd's snapshotter. It is `named` if that is set, or else the one that the node has used so far, or else the best one that
+/// the disk supports. `root` is containerd's root directory.
 pub(super) fn choose(root: &Path, named: Option<&str>) -> String {
     let recorded = recorded(root);
     let chosen = named.or(recorded.as_deref());
@@ -62,8 +63,8 @@ fn detect(root: &Path) -> Option<&'static str> {
     }
 }
 
-/// Returns whether an overlay can be mounted in `probe`; the kernel accepts no upper layer on overlayfs, NFS, or ZFS before 2.2. Returns
-/// `None` if the attempt fails for another reason.
+/// Returns whether an overlay file system can be mounted in the scratch directory `probe`. The kernel rejects the mount if the upper layer
+/// is on overlayfs, on NFS, or on ZFS before 2.2. Returns `None` if the attempt fails for another reason.
 fn can_mount_overlay(probe: &Path) -> Option<bool> {
     let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|n| probe.join(n));
     // An agent may have been killed while it was mounted.

@@ -101,7 +101,8 @@ fn clear(state: &Path) -> io::Result<()> {
     remove_tree(&state)
 }
 
-/// Returns the socket path of a bundle's shim. containerd 1 stores the address in a file of its own, and containerd 2 in a JSON object.
+/// Returns the socket path of the containerd shim that serves the container whose bundle directory is `bundle`. containerd 1 stores the
+/// path in the bundle's file `address`, and containerd 2 in `bootstrap.json`.
 fn shim_socket(bundle: &Path) -> Option<PathBuf> {
     let read = |file| std::fs::read_to_string(bundle.join(file)).ok();
     let text = read("address").or_else(|| read("bootstrap.json"))?;
@@ -109,7 +110,7 @@ fn shim_socket(bundle: &Path) -> Option<PathBuf> {
     path.split('"').next().map(PathBuf::from)
 }
 
-/// Removes the state below `/run`, as a reboot does. containerd and its shims must have ended.
+/// Removes containerd's state directory below `/run`, as a reboot would. containerd and its shims must have exited.
 pub fn remove_state(agent_dir: &Path) -> io::Result<()> {
     default_socket::unlink(&agent_dir.join("containerd"));
     let (state, former) = state_paths(agent_dir);

@@ -21,9 +21,9 @@ use super::{
 };
 use crate::cri::{Cri, Hold};
 
-/// The first delay before a restart; each further one is twice as long.
+/// The delay before the first restart of containerd. Each further delay is twice as long.
 const FIRST_DELAY: Duration = Duration::from_millis(200);
-/// The longest delay before a restart.
+/// The longest delay before a restart of containerd.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// The uptime after which containerd's restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! The calls that the garbage collection of images needs.
+//! The CRI calls that image garbage collection uses.
 
 use std::path::PathBuf;
 

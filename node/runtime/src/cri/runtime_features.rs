@@ -11,9 +11,9 @@ use parking_lot::RwLock;
 /// The features of one of the runtime's handlers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HandlerFeatures {
-    /// Whether the handler supports user namespaces for pods.
+    /// Whether this runtime handler, such as `runc`, supports user namespaces for pods.
     pub user_namespaces: bool,
-    /// Whether the handler supports recursive read-only mounts.
+    /// Whether this runtime handler, such as `runc`, supports recursive read-only mounts.
     pub recursive_read_only: bool,
 }
 

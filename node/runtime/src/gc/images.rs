@@ -68,7 +68,7 @@ impl Collector {
         self.free_images(Some(&filesystem)).await
     }
 
-    /// Deletes unused images until `filesystem` has enough space. Without a filesystem, all images that may be deleted are deleted.
+    /// Deletes unused images until `filesystem` has enough space. If `filesystem` is `None`, it deletes every image that may be deleted.
     pub(super) async fn free_images(&self, filesystem: Option<&Filesystem>) -> Result<(), Error> {
         let (cri, config) = (&self.deps.cri, &self.deps.config.kubelet);
         let mut usage = self.images.lock().await;

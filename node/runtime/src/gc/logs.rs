@@ -35,8 +35,8 @@ impl LogRoot {
         root
     }
 
-    /// Tries to take the shared lock on the log directories. This fails only while another agent is testing the lock, and is then retried
-    /// in the next round of garbage collection.
+    /// Tries to take a shared lock on the pod log directories, which tells other agents on this machine that the directories are in use. It
+    /// fails only while another agent briefly holds the lock exclusively, and is retried in the next round of garbage collection.
     fn share(&self) {
         if let Some(lock) = &self.lock {
             let _ = lock.try_lock_shared();

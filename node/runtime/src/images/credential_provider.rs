@@ -30,7 +30,7 @@ use super::keyring;
 use super::keyring::Credential;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How much of a plugin's error output is logged.
+/// The maximum number of bytes of a credential provider's error output that are logged.
 const MAX_ERROR_BYTES: usize = 500;
 
 /// Credentials, each with the pattern of the images that it is for.

@@ -21,11 +21,11 @@ use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr, ctr_with_input};
 const EXTENSIONS: [&str; 8] = [
     ".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.lz4", ".tar.bz2", ".tbz",
 ];
-/// The time after its last change during which an archive may still be being written.
+/// How long an image archive must stay unchanged before it is assumed to be completely written.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a file without an archive's extension is assumed to be a download in progress, which is renamed when it is complete.
 const DOWNLOAD_TIME: Duration = Duration::from_secs(10);
-/// The size of the import buffer, which is the capacity of a pipe.
+/// The size of the buffer through which an image archive is imported. It equals the capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 const FIRST_RETRY: Duration = Duration::from_secs(4);
 /// The maximum backoff after an import failed because of the node, such as a full disk.

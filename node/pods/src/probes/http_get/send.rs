@@ -15,7 +15,8 @@ const MAX_HEADERS: usize = 1000;
 const MAX_HEAD_BYTES: u32 = 256 << 10;
 
 pub(super) type Request = http::Request<Empty<Bytes>>;
-/// The response, and the connection's task, which must keep running for the body to arrive.
+/// The result of sending an HTTP request: the response, and the task that drives the connection. The task must keep running for the body to
+/// arrive.
 type Sent = hyper::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)>;
 
 pub(super) async fn http1<S>(stream: S, request: Request) -> Sent

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::ClaimError;
 
-/// A device as its driver has prepared it.
+/// A device that a DRA driver has prepared for a ResourceClaim.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::devices) struct Device {
     pub(in crate::devices) pool: String,
     pub(in crate::devices) name: String,
     pub(in crate::devices) share_id: Option<String>,
-    /// The claim's requests that this device is for; if empty, it is for all of them.
+    /// The names of the requests in the ResourceClaim that this device serves. An empty list means all requests.
     pub(super) requests: Vec<String>,
     pub(in crate::devices) cdi_ids: Vec<String>,
 }
@@ -28,10 +28,11 @@ pub(in crate::devices) struct Claim {
     pub(super) uid: String,
     /// The allocated devices as `DRIVER/POOL/DEVICE`, each with whether it is exclusive to this claim.
     allocated: BTreeMap<String, bool>,
-    /// The prepared devices by driver. The value is `None` until the driver has prepared them, and again once it may have begun to
-    /// unprepare them.
+    /// The claim's prepared devices, keyed by DRA driver. A value is `None` until the driver has prepared its devices, and again once the
+    /// driver may have begun to unprepare them.
     pub(super) drivers: BTreeMap<String, Option<Vec<Device>>>,
-    /// The lock that is held while drivers are called for the claim, since one pod may start while another ends.
+    /// The lock that is held while DRA drivers prepare or unprepare this ResourceClaim. It is needed because one pod that uses the claim
+    /// may start while another ends.
     #[serde(skip)]
     pub(super) lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -94,7 +95,7 @@ struct Entry {
 pub(super) struct Claims(BTreeMap<String, Entry>);
 
 impl Claims {
-    /// Marks all claims as unprepared, since what drivers set up does not survive a reboot.
+    /// Marks all ResourceClaims as unprepared, since what DRA drivers have set up does not survive a reboot.
     pub(super) fn forget_preparation(&mut self) {
         for entry in self.0.values_mut() {
             entry.claim.forget_preparation();
@@ -159,8 +160,8 @@ impl Claims {
         }
     }
 
-    /// Returns whether the pod is the last that uses the claim. If so, the claim is marked as unprepared, so that a later pod has it
-    /// prepared again.
+    /// Returns whether `pod` is the last pod that uses this ResourceClaim. If so, the claim is marked as unprepared, so that it is prepared
+    /// again for a later pod.
     pub(super) fn begin_unprepare(&mut self, claim: &str, pod: &str) -> bool {
         let is_last = |entry: &&mut Entry| entry.pods.iter().all(|other| other == pod);
         let entry = self.0.get_mut(claim).filter(is_last);

@@ -27,14 +27,14 @@ use super::claims::{Claim, Device};
 const PREPARE: &str = "NodePrepareResources";
 const UNPREPARE: &str = "NodeUnprepareResources";
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
-/// The interval of connection attempts to a driver that has no open health stream.
+/// The interval between attempts to connect to a DRA driver while no stream of device health reports from it is open.
 const RECONNECT_PERIOD: Duration = Duration::from_secs(10);
 /// How long a device health report is valid, unless the report specifies another timeout.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum length of a device health message in a pod's status, in bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// The version of the service `DRAPlugin`.
+/// The version of the gRPC service `DRAPlugin` that a DRA driver implements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     V1,
@@ -44,7 +44,8 @@ pub(super) enum Version {
 /// A device's health and the message about it, as a pod's status has them.
 pub(super) type Health = (&'static str, Option<String>);
 
-/// The health reports by pool and device, each with the time at which it expires.
+/// The health that a DRA driver has reported for its devices, keyed by pool name and device name. Each report comes with the time at which
+/// it expires.
 type Reports = BTreeMap<(String, String), (Health, Instant)>;
 
 pub(super) struct Driver {
@@ -52,7 +53,8 @@ pub(super) struct Driver {
     socket: PathBuf,
     version: Version,
     health_method: &'static str,
-    /// Whether the driver can be reached. Its sockets do not show that, since a killed driver leaves them behind.
+    /// Whether the DRA driver can be reached. The existence of its socket files does not show that, since a killed driver leaves them
+    /// behind.
     connected: AtomicBool,
     reports: Mutex<Reports>,
     changes: watch::Sender<()>,
@@ -102,7 +104,7 @@ impl Driver {
         })
     }
 
-    /// Prepares claims in one call, and returns the result of each in the same order.
+    /// Asks the DRA driver to prepare a batch of ResourceClaims in one call, and returns the result for each claim in the same order.
     pub(super) async fn prepare(
         &self,
         batch: &[&Claim],

@@ -18,12 +18,13 @@ pub(super) struct Reference<'a> {
     is_generated: bool,
 }
 
-/// A claim, or one of its requests, that a container uses.
+/// A container's use of a ResourceClaim, or of one device request within that claim.
 pub(in crate::devices) struct Use<'a> {
     /// The name of the ResourceClaim object.
     pub(in crate::devices) claim: &'a str,
     pub(super) request: Option<&'a str>,
-    /// The claim's name in `allocatedResourcesStatus`; an extended resource has none.
+    /// The name under which the container's `allocatedResourcesStatus` lists the ResourceClaim, or `None` if the claim backs an extended
+    /// resource.
     pub(super) status_name: Option<String>,
 }
 

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Dra;
 
-/// How long a driver may be gone before its ResourceSlices are deleted, also after a start of the agent. Failed calls are retried at the
-/// same interval.
+/// How long a DRA driver may be absent before its ResourceSlices are deleted. The same time is allowed after a start of the agent. Failed
+/// API calls are retried at this interval too.
 const WIPING_DELAY: Duration = Duration::from_secs(30);
 
 impl Dra {

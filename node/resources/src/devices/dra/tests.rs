@@ -28,7 +28,8 @@ impl Fake {
         std::mem::take(&mut self.calls.lock())
     }
 
-    /// Records a call, and gives each of its claims the same result.
+    /// Records a call to the fake DRA driver, and returns the same `result` for each of its claims, except the one that the test has set as
+    /// skipped.
     fn respond<T: Clone>(
         &self,
         verb: &str,
@@ -77,7 +78,8 @@ impl DraPlugin for Fake {
     }
 }
 
-/// A fake API in which every claim has the same device, and is reserved for the pods 1 and 2.
+/// Responds as a fake API server in which every ResourceClaim is allocated the same device, and is reserved for the pods with the uids `1`
+/// and `2`.
 async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let name = request.uri().path().rsplit('/').next().unwrap();
     let result = json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});

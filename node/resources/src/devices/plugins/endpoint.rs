@@ -22,7 +22,7 @@ use crate::devices::RunOptions;
 /// response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_RETRY: Duration = Duration::from_millis(100);
-/// The timeout of a plugin's `Allocate` call. The kubelet has no limit here, and admits no other pod meanwhile.
+/// The timeout of a device plugin's `Allocate` call. The kubelet has no such timeout, and admits no other pod while it waits for the call.
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(120);
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -32,7 +32,7 @@ pub(super) struct Endpoint {
     options: pb::DevicePluginOptions,
     /// The lock that serializes allocations. Plugins are written for a kubelet, which allocates for one container at a time.
     pub(super) allocating: Mutex<()>,
-    /// Cancelled when another plugin registers the resource.
+    /// The token that is cancelled when another device plugin registers for the same resource name.
     pub(super) replaced: CancellationToken,
 }
 

@@ -47,7 +47,7 @@ pub(in crate::devices) struct Registry {
     stop: CancellationToken,
 }
 
-/// A plugin that has registered.
+/// A device plugin that has registered with the agent.
 struct Plugin {
     plugins: Arc<DevicePlugins>,
     endpoint: Arc<Endpoint>,

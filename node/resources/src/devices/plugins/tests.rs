@@ -106,7 +106,7 @@ impl Agent {
         RegistrationClient::new(channel).register(request).await
     }
 
-    /// Starts a plugin, and waits until its devices are known.
+    /// Starts and registers a fake device plugin, and waits until the device manager knows its devices.
     async fn plug(&self, name: &str, plugin: &Fake) -> JoinHandle<()> {
         let routes = Routes::new(DevicePluginServer::new(plugin.clone()));
         let path = self.sockets.join(name);

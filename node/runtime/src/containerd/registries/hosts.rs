@@ -8,12 +8,12 @@ use toml::Value;
 
 use super::{File, Mirror, RegistryError, Rewriter, Tls, WILDCARD, api_host};
 
-/// The folder that containerd reads for registries without one of their own.
+/// The folder whose `hosts.toml` containerd reads for a registry that has no folder of its own.
 pub(super) const DEFAULT_FOLDER: &str = "_default";
 /// The `[host]` header of a `hosts.toml`, which separates the registry's own settings from its mirrors. containerd 1.6 ignores a file
 /// without it.
 pub(super) const HOST_TABLE: &str = "\n[host]\n";
-/// Where a registry's API is, unless an endpoint names another path.
+/// The URL path of an image registry's API. It is used unless the registry's endpoint has a path of its own.
 const API_PATH: &str = "/v2";
 
 /// Returns the text of each registry's `hosts.toml`, keyed by the name of its folder. Invalid entries are added to `problems`.
@@ -116,8 +116,8 @@ fn is_plain_loopback(authority: &str) -> bool {
     })
 }
 
-/// Returns the path prefix, with a leading slash, that a mirror's rewrite rules put before each repository. Returns `None` if the rules do
-/// anything else, which no path can express.
+/// Returns the path prefix, with a leading slash, that a registry mirror's `rewrite` rules put before each repository name. Returns `None`
+/// if the rules do anything other than add a fixed prefix.
 fn prefix(mirror: &Mirror) -> Option<String> {
     let rules: Vec<_> = mirror.rewrite.iter().flatten().collect();
     let [(pattern, replacement)] = rules[..] else {

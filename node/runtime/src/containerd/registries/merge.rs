@@ -20,7 +20,8 @@ fn entries(folder: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
     entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())))
 }
 
-/// Returns the registry host that a folder is named after. containerd also accepts `HOST_PORT_` for `HOST:PORT`.
+/// Returns the registry host that a folder of containerd's registry configuration is named after. containerd also accepts the folder name
+/// `HOST_PORT_` for `HOST:PORT`.
 fn host_of(folder: String) -> String {
     match folder
         .strip_suffix('_')
@@ -31,8 +32,9 @@ fn host_of(folder: String) -> String {
     }
 }
 
-/// Writes one folder into `output` for each registry that `own` applies to, merged with the registry's files from `external`. Removes all
-/// other folders from `output`. `own` maps folder names to the texts of their `hosts.toml`.
+/// Writes containerd's per-registry configuration folders into `output`, and removes all other folders there. `own` maps folder names to
+/// the `hosts.toml` texts from `registries.yaml`. Each registry that `own` applies to gets one folder, merged with that registry's files in
+/// the directory `external`.
 pub(super) fn write(
     own: &BTreeMap<String, String>,
     external: &Path,

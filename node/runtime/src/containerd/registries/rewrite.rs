@@ -14,7 +14,7 @@ use regex::Regex;
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
 
-/// Why the rules of a mirror cannot be applied.
+/// The reason why the `rewrite` rules of a registry mirror cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::containerd) enum RewriteError {
     #[error("{0:?} is not a regular expression")]
@@ -26,15 +26,17 @@ pub(in crate::containerd) enum RewriteError {
 }
 
 struct Route {
-    /// The URL of the mirror's API.
+    /// The URL of the registry mirror's API.
     endpoint: String,
     rules: Vec<(Regex, String)>,
 }
 
-/// The rewrite routes, keyed by the first segment of a request's path.
+/// The registry mirrors, with their `rewrite` rules, to which the loopback server redirects containerd's requests. The key is the first
+/// segment of a request's path.
 type Routes = HashMap<String, Route>;
 
-/// The loopback server that applies `rewrite` rules. It starts with the first rule that needs it, and ends when it is dropped.
+/// The loopback HTTP server that applies the `rewrite` rules of registry mirrors to image pulls. It is started when a rule first needs it,
+/// and stops when this value is dropped.
 #[derive(Default)]
 pub(in crate::containerd) struct Rewriter {
     routes: Arc<Mutex<Routes>>,

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 
 use super::*;
 
-/// Fake service accounts for tests. Each account's UID equals its name, and all accounts except `plain` have a role. The token for a pod is
-/// made from the pod's name and the audience.
+/// Fake service accounts for tests. Each account's UID equals its name, and all accounts except `plain` have the annotation `role`. The
+/// token for a pod is made from the pod's name and the audience.
 struct Accounts;
 
 #[dyn_async]
@@ -33,7 +33,8 @@ async fn provide(provider: &Provider, image: &str, pod: &str) -> Result<Entries,
     provider.provide(image, requester).await
 }
 
-/// Returns a configuration fragment with valid `tokenAttributes`, in which the fields in `changes` are overridden.
+/// Returns a fragment of a credential provider's configuration with valid `tokenAttributes`, in which the fields in `changes` are
+/// overridden.
 fn with_tokens(changes: Value) -> Value {
     let mut attributes = json!({"serviceAccountTokenAudience": "aud", "cacheType": "ServiceAccount", "requireServiceAccount": true});
     for (key, value) in changes.as_object().into_iter().flatten() {

@@ -21,7 +21,7 @@ pub trait ServiceAccounts: Sync {
     async fn token(&self, pod: &Pod, audience: &str) -> Result<String, ApiError>;
 }
 
-/// The pod that needs an image.
+/// The pod for whose image pull a credential provider is asked, with access to service accounts in the API.
 #[derive(Clone, Copy)]
 pub(in crate::images) struct Requester<'a> {
     pub(in crate::images) pod: &'a Pod,
@@ -50,7 +50,8 @@ pub(super) struct Account {
     pub(super) uid: String,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) token: String,
-    /// Whether the provider's responses hold only for this token, and not for all pods of the service account.
+    /// Whether the credential provider's responses are valid only for this service account token, and not for all pods of the service
+    /// account.
     pub(super) is_cached_by_token: bool,
 }
 
