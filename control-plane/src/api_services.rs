@@ -15,7 +15,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
 /// is not kept up to date afterwards.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "onstart");
 
-/// A group, its version, and upstream's group priority and version priority.
+/// The data of a built-in APIService: its group, its version, and upstream's group priority and version priority.
 type Row = (&'static str, &'static str, i32, i32);
 
 /// The local APIServices. As upstream, the group of APIServices itself is not included.

@@ -263,7 +263,8 @@ impl ControlPlane {
     }
 }
 
-/// The address at which a machine reaches its own listener.
+/// Returns the address at which a local client reaches a server that listens on `address`. An unspecified IP, such as `0.0.0.0`, becomes
+/// the loopback address.
 pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         let loopback: IpAddr = if address.is_ipv4() {
@@ -410,7 +411,8 @@ pub(crate) fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
     }
 }
 
-/// Returns the ranges from which the API server allocates to Services, according to the current settings.
+/// Returns the secondary Service CIDR and the node port range from the current cluster settings. The API server allocates addresses and
+/// ports for Services from them.
 pub(crate) fn service_ranges(config: &ControlPlaneConfig) -> ServiceRanges {
     let settings = config.settings();
     let secondary = settings.service_cidrs.get(1);

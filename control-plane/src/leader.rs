@@ -49,7 +49,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Watches leadership until `shutdown` is cancelled; returns when everything has stopped.
+    /// Runs the scheduler and the controllers whenever this master is the leader, until `shutdown` is cancelled. Returns when they have
+    /// stopped.
     pub async fn run(self, shutdown: CancellationToken) {
         let (mut leadership, mut options) = (self.leadership.clone(), self.options.clone());
         let mut clock_steps = ClockSteps::new();

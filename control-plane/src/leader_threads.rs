@@ -23,7 +23,7 @@ pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they
 /// connection to a webhook, and other requests then share that connection.
 pub(crate) struct LeaderThreads {
     pub handle: Handle,
-    /// The pool's runtime. It is `None` only while the pool is being dropped.
+    /// The Tokio runtime on which the scheduler and the controllers run. It is `None` only while this value is being dropped.
     runtime: Option<Runtime>,
 }
 

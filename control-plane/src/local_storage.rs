@@ -98,8 +98,8 @@ async fn copy_class(client: &Client) -> Result<(), Status> {
     .await
 }
 
-/// Creates the StorageClass and the CSIDriver if the driver is missing, or removes both if they are not wanted. Existing volumes keep
-/// working either way.
+/// Installs or removes the built-in local storage. If `is_wanted` is set and its CSIDriver is missing, creates that driver and the
+/// StorageClass. If `is_wanted` is not set, removes both. Existing volumes keep working either way.
 async fn ensure(client: &Client, is_wanted: bool) -> Result<(), Status> {
     let driver = client.get::<CSIDriver>(None, DRIVER).await;
     let is_there = match driver {

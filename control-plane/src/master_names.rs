@@ -15,8 +15,8 @@ use crate::config::ControlPlaneConfig;
 use crate::control_plane::pki_config;
 
 const NAMESPACE: &str = "kube-system";
-/// How often a master checks that its entry in the ConfigMap that lists the names in each master's certificate matches its settings. The
-/// check reads only the watch cache.
+/// How often a master checks that it has published the current names of its API certificate in the ConfigMap that lists them for all
+/// masters. The check reads only the watch cache.
 const PERIOD: Duration = Duration::from_secs(3);
 
 /// Keeps this master's entry in the ConfigMap of masters' certificate names up to date, until the future is dropped or a write is rejected.
@@ -75,8 +75,8 @@ pub(crate) async fn forget_removed(
     }
 }
 
-/// Returns the patch that removes from the ConfigMap `held` the entries whose advertise address is not among `masters`, or `None` if there
-/// are no such entries.
+/// Returns a patch that removes former masters from `held`, the ConfigMap that lists the names in each master's certificate. A master is
+/// former if its advertise address is not in `masters`. Returns `None` if there is nothing to remove.
 fn removal(held: &Value, masters: &[IpAddr]) -> Option<Value> {
     let address = |names: &Value| names.as_str()?.split(' ').next()?.parse::<IpAddr>().ok();
     let removed: Map<String, Value> = (held.map(&["data"])?.iter())

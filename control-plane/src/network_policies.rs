@@ -118,7 +118,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Sends `first` and all other waiting subscribers a snapshot that includes every write acknowledged before they subscribed.
+    /// Starts the NetworkPolicy stream for the node `first` and for all nodes that wait in `others`. Each stream begins with a snapshot
+    /// that includes every write that was acknowledged before the node subscribed.
     async fn admit(
         &mut self,
         first: Subscriber,
@@ -141,7 +142,7 @@ impl Feed {
         snapshot.map(drop)
     }
 
-    /// Sends the nodes the changes that the caches have reported so far.
+    /// Reads the changes that affect NetworkPolicies from the watch caches, and sends them to the connected nodes.
     async fn publish(&mut self) -> Result<(), Status> {
         let lines = match self.source.drain().await? {
             Change::Updates(updates) if updates.is_empty() => return Ok(()),

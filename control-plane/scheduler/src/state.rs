@@ -40,7 +40,8 @@ pub struct State {
 
 /// The outcome of a scheduling cycle for one pod.
 pub enum Decision {
-    /// The pod is assumed on the node. The tasks must complete before it is bound.
+    /// The scheduler has chosen a node for the pod, and already counts the pod on that node. The plugins' `tasks` must complete before the
+    /// pod is bound.
     Bind {
         waiting: Waiting,
         node: String,
@@ -66,7 +67,7 @@ impl State {
         self.profiles.get(name)
     }
 
-    /// Changes the state and wakes the pods that the change may help.
+    /// Calls `apply` to change the scheduler's state, and then requeues the unschedulable pods that the change may have made schedulable.
     pub fn change(&mut self, apply: impl FnOnce(&mut State) -> ClusterEvents) {
         let events = apply(self);
         let pods = std::mem::take(&mut self.cluster.woken);

@@ -94,7 +94,7 @@ impl Storage {
         self.reserved.assume(pod, node, bindings.collect())
     }
 
-    /// Reverts the pod's assumed bindings.
+    /// Reverts the bindings of claims to volumes that the scheduler has assumed for the pod.
     pub fn release(&mut self, pod: &ObjectKey) {
         self.reserved.release(pod);
     }

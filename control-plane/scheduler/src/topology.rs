@@ -14,7 +14,8 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Returns the number of the node's topology domain, or `None` if the node lacks this topology's label.
+    /// Returns the index of the topology domain, such as a zone, that the node is in. Returns `None` if the node has no label with this
+    /// topology key.
     pub fn domain(&self, node: NodeId) -> Option<usize> {
         let domain = self.of_node.get(node as usize).copied().flatten()?;
         Some(domain as usize)
@@ -31,8 +32,8 @@ impl Topology {
         self.numbers.len()
     }
 
-    /// Returns whether most topology domains belong only to nodes that were removed. Such domains accumulate because each new node may add
-    /// its own.
+    /// Returns whether most of the known topology domains have no nodes any more. Empty domains accumulate as nodes are replaced, because
+    /// each new node may add a domain.
     pub fn is_outdated(&self) -> bool {
         self.numbers.len() > 2 * self.of_node.len() + 16
     }

@@ -137,7 +137,7 @@ pub(super) fn slices(masters: &[SocketAddr], held: &[EndpointSlice]) -> Vec<Endp
     groups.iter().map(slice).collect()
 }
 
-/// Returns the existing slices in `held` that are no longer wanted.
+/// Returns the EndpointSlices to delete: those in `held` that have Xebec's `managed-by` label and are not in `wanted`.
 pub(super) fn left_over<'a>(
     held: &'a [EndpointSlice],
     wanted: &[EndpointSlice],

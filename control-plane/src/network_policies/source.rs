@@ -13,7 +13,8 @@ use tokio::task::coop::{consume_budget, unconstrained};
 
 pub(super) const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies");
 
-/// A function that builds an update from an object's JSON and from whether the object was deleted.
+/// A function that turns the JSON of a watched NetworkPolicy, pod or namespace into an update for the nodes. Its second argument says
+/// whether the object was deleted.
 type Parse = fn(&[u8], bool) -> serde_json::Result<Update>;
 
 /// A change of the NetworkPolicies, pods or namespaces that must be sent to the nodes.
@@ -30,7 +31,7 @@ pub(super) struct Source {
     budget: Budget,
     /// The merged watch streams of the objects that NetworkPolicy enforcement needs. There are none until `drain` is first called.
     watches: SelectAll<BoxStream<'static, (Parse, RawEvent)>>,
-    /// The event that [`Self::ready`] has taken from the watches and that is not applied yet.
+    /// The watch event that [`Self::ready`] has received and that has not been applied yet.
     next: Option<(Parse, RawEvent)>,
 }
 

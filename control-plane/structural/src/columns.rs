@@ -29,7 +29,7 @@ pub struct PrinterColumn {
 #[derive(Debug, Clone)]
 pub struct Columns {
     headings: Box<[PrinterColumn]>,
-    /// The JSONPath of each column except the first, which is the name and needs none.
+    /// The JSONPath that selects the cell of each table column. The first column, which shows the object's name, has none.
     paths: Box<[JsonPath]>,
 }
 

@@ -4,7 +4,8 @@
 
 use crate::props::{Additional, Props};
 
-/// Resolves a field path against a schema. Returns the path as messages write it, and the schema at its end.
+/// Resolves a field path, such as `.spec.size`, against a CRD's schema. Returns the path as error messages print it, and the schema of the
+/// field. `brackets` allows the notation `['name']`.
 ///
 /// # Errors
 ///

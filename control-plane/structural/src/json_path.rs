@@ -11,10 +11,11 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// The maximum number of values that one path may match. A path with several `..` matches each value many times.
+/// The maximum number of values that one JSONPath may match. A limit is needed because a path with several `..` matches each value many
+/// times.
 const MAX_FOUND: usize = 10_000;
 
-/// A parsed path.
+/// A parsed JSONPath expression.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JsonPath(Box<[Step]>);
 
@@ -29,14 +30,15 @@ enum Step {
     Slice {
         from: Option<i64>,
         to: Option<i64>,
-        /// Whether the slice is a single index, which counts from the end if it is negative.
+        /// Whether this JSONPath array slice is a single index, such as `[2]`. A negative index counts from the end.
         single: bool,
         by: Option<i64>,
     },
     Union(Box<[JsonPath]>),
     Filter {
         left: JsonPath,
-        /// The filter's comparison operator and right operand. `None` tests whether `left` exists.
+        /// The comparison operator and right operand of a JSONPath filter. With `None`, the filter only tests whether its left operand
+        /// exists.
         compared: Option<(Box<str>, JsonPath)>,
     },
     Literal(Value),
@@ -49,7 +51,7 @@ type Found<'v> = Vec<Cow<'v, Value>>;
 pub(crate) struct NotApplicable;
 
 impl JsonPath {
-    /// Returns all values that the path matches. Missing fields are not an error.
+    /// Returns all parts of `value` that this JSONPath matches. Missing fields are not an error.
     pub(crate) fn find<'v>(&self, value: &'v Value) -> Result<Found<'v>, NotApplicable> {
         self.follow(vec![Cow::Borrowed(value)])
     }

@@ -18,7 +18,7 @@ pub struct ConversionReview<'o> {
     api_version: String,
     uid: String,
     objects: &'o [Value],
-    /// The `apiVersion` that the objects are to be converted to.
+    /// The `apiVersion` to which the conversion webhook must convert the custom resources.
     expected: &'o str,
 }
 

@@ -17,7 +17,7 @@ pub struct Scale {
     /// The path of the desired replica count in the object, such as `.spec.replicas`.
     pub spec_replicas_path: Box<str>,
     pub status_replicas_path: Box<str>,
-    /// The path of the object's label selector string, if it has one.
+    /// The path at which a custom resource holds the label selector for its `scale` subresource, if the CRD sets `labelSelectorPath`.
     pub label_selector_path: Option<Box<str>>,
 }
 
@@ -102,11 +102,11 @@ impl Scale {
             .any(|own| steps(own).iter().zip(path).all(|(a, b)| a == b))
     }
 
-    /// Returns the `autoscaling/v1` Scale of an object.
+    /// Returns the `autoscaling/v1` Scale of a custom resource.
     ///
     /// # Errors
     ///
-    /// Returns 500 if the object has no replica count, or a value of the wrong type at one of the paths.
+    /// Returns 500 if the object has no replica count, or a value of the wrong type at a path that the CRD's `scale` subresource names.
     pub fn get(&self, object: &Value) -> Result<Value, Status> {
         let scale = self.get_for_update(object)?;
         if scale.number(&["spec", "replicas"]) == Some(UNSET) {
@@ -152,11 +152,11 @@ impl Scale {
         Ok(scale)
     }
 
-    /// Writes a Scale's `spec.replicas` into the object.
+    /// Copies `spec.replicas` from a Scale into the custom resource, at the CRD's `specReplicasPath`.
     ///
     /// # Errors
     ///
-    /// Returns 400 if the Scale has no replica count, and 500 if a parent of the path has the wrong type in the object.
+    /// Returns 400 if the Scale has no replica count, and 500 if a parent of that path has the wrong type in the object.
     pub fn set(&self, object: &mut Value, scale: &Value) -> Result<(), Status> {
         let replicas = scale.number(&["spec", "replicas"]).unwrap_or_default();
         if replicas == UNSET {

@@ -43,7 +43,7 @@ pub(crate) use path::EMPTY_PATH;
 pub struct Schema {
     /// The schemas of all versions of the CRD.
     all: Arc<Schemas>,
-    /// The index of the version in `spec.versions`.
+    /// The index in the CRD's `spec.versions` of the version that this schema belongs to.
     index: usize,
 }
 

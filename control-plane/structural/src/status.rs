@@ -14,7 +14,7 @@ use crate::validation::{
 /// The finalizer that keeps a deleted CRD until its objects are gone.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// A condition: type, status, reason, message.
+/// A condition in a CRD's status, as its type, status, reason and message.
 type Condition<'c> = (&'c str, &'c str, &'c str, &'c str);
 
 /// Sets a condition. Its transition time changes only when its status does.
@@ -120,7 +120,8 @@ fn is_known_structural(object: &Value) -> bool {
     has_condition(object, "Established") && !has_condition(object, "NonStructuralSchema")
 }
 
-/// One name of a CRD: its field, the condition's reason if it conflicts, the requested value and the currently accepted value.
+/// One of the names that a CRD requests, such as its plural. The tuple holds the name's field, the reason that the CRD's status reports if
+/// the name is taken, the requested value and the currently accepted value.
 type Name<'n> = (&'n str, &'static str, &'n str, &'n str);
 
 /// The reason and the message of the condition that says why a CRD's name was not accepted.
@@ -216,7 +217,7 @@ fn accept_names(object: &Value, taken: &[&Names], status: &mut Value, now: Times
     }
 }
 
-/// Copies a list of names from `spec` into the accepted names.
+/// Copies `field` from a CRD's `spec.names` into its accepted names, or removes it from them if it is unset.
 fn copy_names(object: &Value, field: &str, accepted: &mut Value) {
     match object.field(&["spec", "names", field]) {
         Some(names) => accepted[field] = names.clone(),

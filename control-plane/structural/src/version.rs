@@ -70,7 +70,8 @@ impl Version {
         self.check_rules(object, Some(old), errors)
     }
 
-    /// Validates an update through the `status` subresource, and returns warnings about the rules that were already violated.
+    /// Validates an update of a custom resource through its `status` subresource. Returns warnings about the CEL rules that the old object
+    /// already violated.
     pub fn validate_status_update(
         &self,
         object: &Value,
@@ -89,8 +90,8 @@ impl Version {
         self.check_rules(object, Some(old), errors)
     }
 
-    /// Returns how much of the stored value at `path` an update needs to parse: nothing, some parts, or all of it. It assumes that the
-    /// update does not change the value, and that the value was stored under this schema.
+    /// Returns how much of the field at `path` in a stored custom resource must be parsed to process an update: nothing, some parts, or all
+    /// of it. It assumes that the update does not change the field, and that the object was stored under this version's schema.
     pub fn need(&self, path: &[&str]) -> Need {
         let is_scaled = self.scale.as_ref().is_some_and(|scale| scale.reads(path));
         match self.schema.need(path) {

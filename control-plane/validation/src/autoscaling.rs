@@ -112,7 +112,7 @@ impl RestStrategy for HorizontalPodAutoscaler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Group {
     Needed,
-    /// The group may be empty, which means the core group.
+    /// The `apiVersion` in an autoscaler's object reference may omit the API group, which then means the core group.
     MayBeEmpty,
     /// The `apiVersion` of the autoscaler's object reference is not validated, so any value is accepted.
     Any,
@@ -125,8 +125,8 @@ struct Groups {
 }
 
 impl Group {
-    /// Checks `api_version` against this rule on whether it must name an API group. Returns the error message if it breaks the rule, and
-    /// otherwise `None`.
+    /// Checks the `apiVersion` of an object reference in a HorizontalPodAutoscaler. `self` says whether it must name an API group. Returns
+    /// the error message if it is invalid.
     fn rejection(self, api_version: &str) -> Option<String> {
         let slashes = api_version.matches('/').count();
         match self {
@@ -140,7 +140,7 @@ impl Group {
     }
 }
 
-/// Returns the lower bound of `minReplicas`.
+/// Returns the lowest `minReplicas` that a HorizontalPodAutoscaler may have: 0 with the feature gate `HPAScaleToZero`, and otherwise 1.
 fn fewest_replicas() -> i64 {
     i64::from(!features::enabled(Gate::HPAScaleToZero))
 }

@@ -20,7 +20,7 @@ use super::subresources::SubresourceStrategy;
 use super::values::each;
 
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
-/// The condition types that record an outcome. They must be true or absent, and cannot be removed.
+/// The condition types that record the outcome of a CertificateSigningRequest. They must be true or absent, and cannot be removed.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 pub(super) struct CertificateSigningRequest;
@@ -102,7 +102,7 @@ fn keep_instances(object: &mut Value, old: &Value, kind: &str) {
     }
 }
 
-/// Fills in the missing timestamps of the conditions.
+/// Fills in the missing timestamps of a CertificateSigningRequest's conditions.
 fn times(object: &mut Value, old: &Value, now: Timestamp) {
     let mut since: HashMap<(&str, &str), &str> = HashMap::new();
     for old in old.list(&["status", "conditions"]) {
@@ -128,7 +128,8 @@ fn times(object: &mut Value, old: &Value, now: Timestamp) {
     }
 }
 
-/// Validates the conditions, whichever subresource writes them. An error that the old object already has is tolerated.
+/// Validates the conditions of a CertificateSigningRequest, whichever subresource writes them. An error that the old object already has is
+/// tolerated.
 fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
     let path = FieldPath::root("status.conditions");
     let before = Types::of(old);
@@ -172,7 +173,7 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
 /// The condition types that occur in the status of a CertificateSigningRequest.
 struct Types<'v> {
     all: HashSet<&'v str>,
-    /// Whether any condition type occurs twice.
+    /// Whether the CertificateSigningRequest has two conditions of the same type.
     doubled: bool,
 }
 

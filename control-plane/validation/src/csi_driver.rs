@@ -15,7 +15,7 @@ use super::values::{fill, get_mut, set};
 
 const GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
-/// The minimum period, in seconds, between updates of the number of volumes that a node can take.
+/// The lowest `nodeAllocatableUpdatePeriodSeconds` that a CSIDriver may set. That field says how often a node's volume limit is refreshed.
 const MIN_UPDATE_PERIOD_SECONDS: i64 = 10;
 
 pub(super) struct CsiDriver;

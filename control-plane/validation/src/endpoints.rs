@@ -14,7 +14,7 @@ use super::checks::{Errors, invalid_each, one_of};
 use super::values::{each, fill_text};
 
 pub(super) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
-/// The lists of addresses in a subset.
+/// The fields of an Endpoints subset that list addresses.
 const ADDRESSES: [&str; 2] = ["addresses", "notReadyAddresses"];
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 

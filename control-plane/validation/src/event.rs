@@ -15,8 +15,8 @@ use super::checks::{Errors, invalid_each};
 const SHORT_LIMIT: usize = 128;
 const MESSAGE_LIMIT: usize = 1024;
 
-/// The fields of an event that are immutable in `events.k8s.io`. Each comes with a code for its upstream type, which determines how an
-/// error shows its value.
+/// The fields of an Event that are immutable in `events.k8s.io`. Each comes with a name or abbreviation of its Go type in upstream, which
+/// determines how error messages print its value.
 const IMMUTABLE_FIELDS: [(&str, &str); 14] = [
     ("involvedObject", "core.ObjectReference"),
     ("reason", "s"),

@@ -16,18 +16,18 @@ pub enum ReturnType {
     Bool,
     Text,
     TextOrNull,
-    /// A list of `JSONPatch{…}`.
+    /// The CEL expression must return a list of JSON patch operations, each written `JSONPatch{…}`.
     Patches,
-    /// An apply configuration, written `Object{…}`.
+    /// The CEL expression must return an apply configuration, which is written `Object{…}`.
     Configuration,
 }
 
 /// Why an expression cannot be used, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompileError {
-    /// The expression is invalid.
+    /// The CEL expression is invalid. The value is the error message.
     Invalid(String),
-    /// The expression's program could not be built, because a constant part of it cannot be evaluated.
+    /// The CEL expression could not be turned into a program, because a constant part of it cannot be evaluated.
     Internal(String),
 }
 
@@ -70,7 +70,7 @@ impl BitOr for UsedVariables {
     }
 }
 
-/// An expression that is ready to run.
+/// A compiled CEL expression that is ready to run.
 #[derive(Debug)]
 pub struct CompiledExpression {
     pub program: Program,
@@ -81,11 +81,11 @@ pub struct CompiledExpression {
 /// A compiler for the CEL expressions of one API object. An expression may define a variable that the later expressions can use.
 #[derive(Clone, Debug, Default)]
 pub struct ExpressionCompiler {
-    /// Whether the variable `params` is available.
+    /// Whether CEL expressions may use the variable `params`.
     pub params: bool,
-    /// Whether the variable `authorizer` is available.
+    /// Whether CEL expressions may use the variable `authorizer`.
     pub authorizer: bool,
-    /// The fields of `variables` with their types, or `None` if `variables` is not available.
+    /// The names and types of the variables that CEL expressions can read as `variables.NAME`, or `None` if they may not use `variables`.
     pub variables: Option<Vec<(Arc<str>, Type<'static>)>>,
 }
 
@@ -158,7 +158,8 @@ impl ExpressionCompiler {
     }
 }
 
-/// Returns the name of the expected type if the expression's `output` type does not match it.
+/// Compares a CEL expression's `output` type with the `expected` one. If they do not match, returns the name of the expected type for the
+/// error message.
 fn unwanted(expected: ReturnType, output: &Type<'_>) -> Option<&'static str> {
     let (fits, name) = match expected {
         ReturnType::Anything => (true, ""),

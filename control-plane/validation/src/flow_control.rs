@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::checks::Errors;
 
-/// Checks that the spec of a mandatory object, which every cluster has and users cannot change, equals `fixed`. `go_type` is upstream's
-/// name for the spec's type.
+/// Checks that a mandatory FlowSchema or priority level, which every cluster has and users cannot change, has the spec `fixed`. `go_type`
+/// is upstream's name for the spec's type.
 pub(super) fn fixed_spec(object: &Value, fixed: &Value, go_type: &str, errors: &mut Errors) {
     let spec = &object["spec"];
     if !is_same(spec, fixed) {

@@ -16,7 +16,7 @@ const DEFAULT_PRECEDENCE: i64 = 1000;
 const LAST_PRECEDENCE: i64 = 10_000;
 const DISTINGUISHERS: [&str; 2] = ["ByNamespace", "ByUser"];
 const SUBJECTS: [&str; 3] = ["Group", "ServiceAccount", "User"];
-/// Each kind of subject, with the field that names a subject of that kind.
+/// The kinds of subject in a FlowSchema's rule, each with the field that names a subject of that kind.
 const SUBJECT_FIELDS: [(&str, &str); 3] = [
     ("ServiceAccount", "serviceAccount"),
     ("User", "user"),
@@ -270,7 +270,7 @@ fn url_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Returns the error for an invalid non-resource URL. A valid one may end with `/*`.
+/// Returns the error message if a non-resource URL in a FlowSchema is invalid. A valid one may end with `/*`.
 fn url_error(url: &str) -> Option<&'static str> {
     match url {
         "" => Some("must not be empty"),

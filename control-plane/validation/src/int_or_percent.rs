@@ -35,7 +35,7 @@ impl<'a> IntOrPercent<'a> {
         }
     }
 
-    /// Reads and validates the value of `field`. An unset field is zero.
+    /// Reads and validates `field` of `object`, which is a non-negative integer or a percentage. An unset field is zero.
     pub fn checked(
         object: &'a Value,
         field: &str,

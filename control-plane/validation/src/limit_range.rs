@@ -18,7 +18,8 @@ const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
 const RATIO: &str = "maxLimitRequestRatio";
 /// The fields of a LimitRange item that map resources to quantities.
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", RATIO];
-/// The largest quantity that is compared in thousandths. Larger ones are compared in whole units.
+/// The bound below which a LimitRange's quantities are compared in thousandths. Larger ones would overflow, and are compared in whole
+/// units.
 const MAX_MILLI_VALUE: i64 = i64::MAX / 1000;
 
 pub(super) struct LimitRange;

@@ -14,7 +14,7 @@ use super::values::{each, fill, get_mut};
 
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
-/// Each direction of a policy's rules, with the field that lists the peers.
+/// The two fields of a NetworkPolicy's spec that hold rules, each with the field in which such a rule lists its peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 pub(super) struct NetworkPolicy;

@@ -109,7 +109,7 @@ fn first_network(spec: &mut Value) {
     }
 }
 
-/// Validates the rules that apply to every update of a node, including one of its status alone.
+/// Validates an update of a Node against the rules that apply to all updates, including those of its status alone.
 fn change(object: &Value, old: &Value, errors: &mut Errors) {
     annotations(object, errors);
     amounts(object, errors);

@@ -76,13 +76,13 @@ impl RestStrategy for PodCertificateRequest {
     }
 }
 
-/// Returns the DER of the object's certificate request.
+/// Returns the PKCS #10 request of a PodCertificateRequest, as DER.
 fn request_of(object: &Value) -> Vec<u8> {
     let text = object.text(&["spec", "stubPKCS10Request"]);
     STANDARD.decode(text).unwrap_or_default()
 }
 
-/// Validates the certificate request, whose signature proves that the node has the private key.
+/// Validates the PKCS #10 request in a PodCertificateRequest. Its signature proves that the requesting node has the private key.
 fn request_error(der: &[u8]) -> Option<FieldError> {
     let invalid = |why| Some(FieldError::invalid(&REQUEST, "", why).without_value());
     if der.is_empty() {

@@ -101,9 +101,9 @@ pub fn default_pod_level_resources(pod: &mut Value) {
     whole_pod(pod, Moment::Creation);
 }
 
-/// Applies the defaults of the pod-level resources. A feature gate decides at which stage of a write that happens, and the function does
-/// nothing if `moment` is another stage. Missing requests are derived from the containers' requests and the pod's limits, and missing
-/// limits from the containers' limits.
+/// Applies the defaults of a pod's `spec.resources`. Missing requests are derived from the containers' requests and the pod's limits, and
+/// missing limits from the containers' limits. With the feature gate `PodLevelResourcesFixDefaulting` this happens when the pod is created,
+/// and without it when the pod is decoded. At any other `moment` the function does nothing.
 fn whole_pod(pod: &mut Value, moment: Moment) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");

@@ -15,7 +15,7 @@ use super::addresses::ip_warning;
 use super::claim_checks::claim_spec_warnings;
 use super::node_selectors::{deprecated_node_label, term_warnings};
 
-/// The number of warnings after which no more are collected. It is more than a response can hold.
+/// The maximum number of warnings that are collected for one pod or pod template. It is more than a response can hold.
 const MAX_WARNINGS: usize = 500;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -237,7 +237,8 @@ fn volumes(spec: &Value, list: &FieldPath<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// Warns about duplicate list entries, of which only one takes effect.
+/// Warns about duplicate entries in a pod's `hostAliases` and `imagePullSecrets`, of which only one takes effect, and about pull secrets
+/// without a name.
 fn doubles(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     for (list, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let list_path = path.child(list);

@@ -12,7 +12,8 @@ use super::values::{fill, fill_number, get_mut};
 
 const GO_SPEC: &str = "flowcontrol.PriorityLevelConfigurationSpec";
 const QUEUES_LIMIT: i64 = 10_000_000;
-/// The number of hash bits that shuffle sharding may use to deal a hand of queues.
+/// The number of hash bits that API Priority and Fairness may use to choose a flow's queues by shuffle sharding. It limits a priority
+/// level's `queues` and `handSize`.
 const HASH_BITS: f64 = 60.0;
 /// The annotation with which the API version `v1beta3` marks a priority level's concurrency shares as really zero, rather than unset. It is
 /// not allowed in the served version.
@@ -151,7 +152,7 @@ fn limited(limited: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates `limitResponse`, which says what happens to requests above the limit.
+/// Validates a priority level's `limitResponse`, which says whether requests above its concurrency limit are queued or rejected.
 fn response(response: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let queuing_path = path.child("queuing");
     match (response.text(&["type"]), response.field(&["queuing"])) {

@@ -105,8 +105,7 @@ fn fit_families(ips: &[Value], families: &[Value], path: &FieldPath<'_>, errors:
     }
 }
 
-/// Returns whether a Service has its cluster IP set both before and after an update. A Service that is headless both before and after the
-/// update is an exception, for which it returns false.
+/// Returns whether a Service has `clusterIP` set both before and after an update. Returns false if the Service is headless both times.
 fn keeps_addresses(service: &Value, old: &Value) -> bool {
     has_address(service) && has_address(old) && !(is_headless(service) && is_headless(old))
 }

@@ -45,7 +45,7 @@ pub(super) fn bundle_name_errors(name: &str, signer: &str) -> Vec<String> {
     }
 }
 
-/// Validates the annotations that a pod passes to a signer. Each key needs a domain.
+/// Validates the annotations that a pod passes to a certificate signer. Each key needs a domain prefix.
 pub(super) fn user_annotations(
     annotations: Option<&Map<String, Value>>,
     path: &FieldPath<'_>,

@@ -57,7 +57,8 @@ const SERVICE: &[Limit] = &[(
     },
 )];
 
-/// Returns the path to the part of a kind's objects whose size is limited, and the limits that apply to that part.
+/// Returns the size limits for objects of a kind, and the path of the field that they apply to, such as a Deployment's
+/// `spec.template.spec`.
 fn limits_of(group: &str, kind: &str) -> (&'static [&'static str], &'static [Limit]) {
     match (group, kind) {
         ("", "Pod") => (&["spec"], POD),

@@ -14,9 +14,9 @@ use super::names;
 use super::node_selectors::deprecated_node_label;
 use super::values::fill;
 
-/// The maximum number of parameters of a class.
+/// The maximum number of parameters of a StorageClass or VolumeAttributesClass.
 const PARAMETERS_LIMIT: usize = 512;
-/// The maximum total size of a class's parameters, in bytes.
+/// The maximum total size of the parameters of a StorageClass or VolumeAttributesClass, in bytes.
 const PARAMETERS_BYTES: usize = 256 << 10;
 const RECLAIM_POLICIES: [&str; 2] = ["Delete", "Retain"];
 const BINDING_MODES: [&str; 2] = ["Immediate", "WaitForFirstConsumer"];

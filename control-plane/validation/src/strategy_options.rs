@@ -10,12 +10,12 @@ use crate::subresources::METADATA;
 /// The format that the names of a kind's objects must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameFormat {
-    /// At most 253 characters of `[a-z0-9.-]`.
+    /// The object's name must be a DNS subdomain: at most 253 characters of `[a-z0-9.-]`.
     DnsSubdomain,
-    /// The name must be a DNS subdomain, and errors use the wording of upstream's newer name validation. With this format, `generateName`
-    /// is not validated.
+    /// The object's name must be a DNS subdomain, and errors use the wording of upstream's newer name validation. With this format,
+    /// `generateName` is not validated.
     LongName,
-    /// At most 63 characters of `[a-z0-9-]`.
+    /// The object's name must be a DNS label: at most 63 characters of `[a-z0-9-]`.
     DnsLabel,
     /// Any name that is valid as a URL path segment: not `.` or `..`, and without `/` and `%`.
     PathSegment,
@@ -35,11 +35,11 @@ pub enum GarbageCollectionPolicy {
 /// The changes that increment `metadata.generation`, for kinds that have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GenerationPolicy {
-    /// The generation starts at 1 and counts changes to the desired state.
+    /// `metadata.generation` starts at 1 and is incremented by each change to the object's desired state.
     Desired,
-    /// The generation counts changes to the desired state and to the labels.
+    /// `metadata.generation` is incremented by each change to the object's desired state or labels.
     DesiredAndLabels,
-    /// The generation always stays 1.
+    /// `metadata.generation` is never incremented, and stays 1.
     Nothing,
     /// `metadata.generation` is unset on a new object, and is incremented by each change to the desired state.
     FromFirstChange,
@@ -48,7 +48,7 @@ pub enum GenerationPolicy {
 /// The options that control how the API server writes objects of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StrategyOptions {
-    /// A PUT to a name that does not exist creates it.
+    /// Whether a PUT creates the object if it does not exist.
     pub creates_on_update: bool,
     /// Whether a PUT without a resourceVersion replaces the stored object unconditionally.
     pub updates_unconditionally: bool,

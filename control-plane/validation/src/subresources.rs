@@ -19,7 +19,8 @@ const EACH: &str = "*";
 
 /// The preparation and validation that are specific to one subresource.
 pub trait SubresourceStrategy: Send + Sync {
-    /// Sets the server-owned fields. Everything outside the subresource's fields has already been reset to the old value.
+    /// Sets the server-owned fields of an object that is updated through this subresource. All fields that the subresource may not change
+    /// have already been reset to their values in the old object.
     fn prepare(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
 
     fn validate(&self, object: &Value, old: &Value, errors: &mut Errors);
@@ -116,8 +117,8 @@ impl SubresourceUpdate {
         object
     }
 
-    /// Checks that a list has the same elements as before, in the same order, and returns whether it does. Only then can the fields of its
-    /// elements be matched up.
+    /// Checks that an update through a subresource does not add, remove, rename or reorder the elements of the list at the path `list`.
+    /// Returns whether the check passed, because only then can the old and new elements be paired.
     fn same_elements(
         &self,
         list: &[&str],

@@ -33,9 +33,9 @@ type Check = fn(&Value, VolumeOwner<'_>, &FieldPath<'_>, &mut Errors);
 /// The validation rules of one type of volume source.
 struct Source {
     field: &'static str,
-    /// The source's name in error messages, which is not always its field name.
+    /// The name of this volume source in error messages, which is not always its field name.
     shown: &'static str,
-    /// The source's string and list fields that must not be empty.
+    /// The string and list fields that must not be empty in this type of volume source.
     required: &'static [&'static str],
     check: Check,
 }
@@ -49,7 +49,7 @@ const fn source(field: &'static str, required: &'static [&'static str], check: C
     }
 }
 
-/// The no-op validator of the sources that have only required fields to check.
+/// A no-op validator for the volume sources whose only rule is that their required fields are set.
 fn nothing_more(_: &Value, _: VolumeOwner<'_>, _: &FieldPath<'_>, _: &mut Errors) {}
 
 const SOURCES: &[Source] = &[

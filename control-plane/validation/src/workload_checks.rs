@@ -11,8 +11,7 @@ use super::checks::{Errors, label_selector, not_negative};
 use super::immutable::immutable_field;
 use super::{pod_checks, pod_warnings};
 
-/// The code for the type "map of strings" in the table of upstream's internal types. Error messages show labels and selectors as values of
-/// this type.
+/// The type name by which `as_internal` knows a map of strings. Error messages print labels and selectors as values of this type.
 const LABELS: &str = "{}s";
 const SELECTOR: &str = "*metav1.LabelSelector";
 

@@ -14,7 +14,8 @@ use crate::CallError;
 
 const ENTRIES_LIMIT: usize = 8192;
 
-/// A shared call that yields the response, the time when it arrived, and its time to live.
+/// A cached webhook call, which concurrent requests share. It yields the response, the time when the response arrived, and its time to
+/// live.
 type Entry<T> = Shared<BoxFuture<'static, Result<(T, Instant, Duration), CallError>>>;
 
 pub struct ResponseCache<T>(Mutex<HashMap<Vec<u8>, Entry<T>>>);

@@ -27,7 +27,7 @@ struct Cluster {
     certificate_authority_data: String,
     insecure_skip_tls_verify: bool,
     proxy_url: Option<String>,
-    /// Accepted but ignored, because the client never asks for compression.
+    /// The kubeconfig field `disable-compression`. It is accepted but ignored, because the webhook client never asks for compression.
     #[serde(rename = "disable-compression")]
     _disable_compression: bool,
     #[serde(rename = "extensions")]
@@ -173,7 +173,8 @@ fn entry<T: DeserializeOwned>(
     decode(fields.unwrap_or_else(|| json!({}))).map_err(|error| error.below(what))
 }
 
-/// Returns the PEM from a field's base64 data, or else from the file that it names. It is empty if neither is set.
+/// Reads the PEM of a kubeconfig field such as `client-key`, which is given either as base64 in `data` or as the path `named`. A relative
+/// path is resolved against the kubeconfig `file`. The result is empty if neither is set.
 fn pem(field: &str, data: &str, named: &Path, file: &Path) -> Result<Vec<u8>, ConfigError> {
     if !data.is_empty() || named.as_os_str().is_empty() {
         let decoded = STANDARD.decode(data.split_whitespace().collect::<String>());

@@ -53,12 +53,12 @@ impl Webhook {
         })
     }
 
-    /// Sets the delay before the first retry.
+    /// Sets the delay before a failed webhook call is first retried.
     pub fn with_backoff(self, backoff: Duration) -> Self {
         Self { backoff, ..self }
     }
 
-    /// Posts a review and returns the `status` of the response. `timeout` includes the retries.
+    /// Posts a review, such as a TokenReview, to the webhook and returns the `status` of the response. `timeout` includes the retries.
     pub async fn review<T: DeserializeOwned>(
         &self,
         review: &Value,
@@ -106,7 +106,7 @@ impl Webhook {
         self.post(body).await
     }
 
-    /// Posts JSON once, without a timeout.
+    /// Posts JSON to the webhook once, without retries or a timeout, and returns the response body.
     pub async fn post(&self, body: Bytes) -> Result<Vec<u8>, CallError> {
         let request = self
             .connection()

@@ -132,8 +132,9 @@ fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>)
     values.insert(flag.into(), joined(items));
 }
 
-/// Returns the longer of the lists `held` and `given`, joined by commas, and fails unless it begins with the shorter one. This allows an IP
-/// family to be added to the setting `flag` while another master's flags still name only the first family.
+/// Merges a cluster's stored list of per-IP-family values, `held`, with the list `given` in the flag `flag`. Returns the longer list,
+/// joined by commas, and fails unless it begins with the shorter one. An IP family can thus be added while another master's flags still
+/// name only the first family.
 fn extended<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     held: &[T],

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use super::{Storage, claims_of};
 use crate::node_info::NodeInfo;
 
-/// A volume that counts against a node's limit for its driver.
+/// A volume that counts towards the maximum number of volumes that its CSI driver can attach to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attached<'a> {
     pub driver: &'a str,

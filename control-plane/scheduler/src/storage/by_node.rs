@@ -19,12 +19,14 @@ pub struct Anchor<'a> {
     values: &'a [String],
 }
 
-/// Named objects, indexed by the node labels from which they can be reached.
+/// An index of storage objects, such as volumes, by the labels that a node must have to access them.
 #[derive(Debug)]
 pub struct ByNode<T> {
-    /// The objects that are not indexed under any node label, by name. Any node may be able to reach them.
+    /// The storage objects, such as volumes, that are not indexed under a node label and so may be accessible from any node. They are keyed
+    /// by name.
     anywhere: BTreeMap<String, Arc<T>>,
-    /// The objects that only nodes with a certain label can reach, keyed by that label's key, then by its value, then by the object's name.
+    /// The storage objects, such as volumes, that only nodes with a certain label can access. They are keyed by the label's key, then by
+    /// the label's value, then by the object's name.
     anchored: HashMap<String, HashMap<String, BTreeMap<String, Arc<T>>>>,
 }
 
@@ -53,7 +55,8 @@ impl<T> ByNode<T> {
         }
     }
 
-    /// Removes an object. `anchors` must be the same that were passed to [`insert`](Self::insert).
+    /// Removes the object called `name` from the index. `anchors` are the node labels under which it is indexed, and must be those that
+    /// were passed to [`insert`](Self::insert).
     pub fn remove(&mut self, name: &str, anchors: &[Anchor<'_>]) {
         if anchors.is_empty() {
             self.anywhere.remove(name);
@@ -80,13 +83,13 @@ impl<T> ByNode<T> {
         self.anywhere.is_empty() && self.anchored.is_empty()
     }
 
-    /// Returns the objects that are not indexed under a required node label, and that may therefore be reachable from any node.
+    /// Returns the storage objects, such as volumes, that are not indexed under a node label and so may be accessible from any node.
     pub fn anywhere(&self) -> impl Iterator<Item = &T> {
         self.anywhere.values().map(Arc::as_ref)
     }
 
-    /// Returns the objects that are indexed under one of these node labels. An object that is indexed under several labels may appear
-    /// twice.
+    /// Returns the storage objects, such as volumes, that are indexed under one of a node's `labels`. An object that is indexed under
+    /// several of them may appear more than once.
     pub fn anchored(&self, labels: &Labels) -> impl Iterator<Item = &T> {
         let here = self
             .anchored
@@ -115,8 +118,8 @@ fn anchor_of_term(term: &NodeSelectorTerm) -> Option<Anchor<'_>> {
     })
 }
 
-/// Returns the first label key for which the selector requires one of a list of values, together with those values. Objects are indexed
-/// under this pair. Returns `None` if the selector has no such requirement.
+/// Returns the node label under which a storage object with this selector is indexed: the first key for which the selector requires one of
+/// a list of values, with those values. Returns `None` if the selector has no such requirement.
 pub fn anchor_of_labels(selector: &LabelSelector) -> Option<Anchor<'_>> {
     if let Some((label, value)) = selector.match_labels.iter().flatten().next() {
         let values = std::slice::from_ref(value);

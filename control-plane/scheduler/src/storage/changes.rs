@@ -56,9 +56,9 @@ pub fn watch(handlers: &mut EventHandlers) {
     });
 }
 
-/// Requeues the unschedulable pods that a storage change may have made schedulable, which `helped` selects. If it selects the users of one
-/// claim, these pods are requeued individually, and no event is returned. If it selects all waiting pods, the storage event is returned for
-/// the caller to broadcast.
+/// Requeues the unschedulable pods that a change of a storage object may have made schedulable. If `helped` names one claim, the pods that
+/// use the claim are requeued directly, and no cluster event is returned. If `helped` covers all waiting pods, the storage event is
+/// returned for the caller to broadcast.
 fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
     match helped {
         Requeue::Nobody => ClusterEvents::NONE,
@@ -174,7 +174,7 @@ impl Storage {
     }
 }
 
-/// Applies a change to the map of known objects, and returns the previous object.
+/// Applies a watch event to the map `known`, and returns the object that was stored under `name` before.
 fn apply<K>(
     known: &mut HashMap<String, Arc<K>>,
     name: String,
@@ -186,8 +186,8 @@ fn apply<K>(
     }
 }
 
-/// Returns whether `change` adds an object, or updates one so that `differs` returns true for the `old` and the new object. A deletion
-/// gives `false`.
+/// Returns whether a watch event may make a pod schedulable. That is so if it adds an object, or if it updates one and `differs` returns
+/// true for the `old` and the new object. It is never so for a deletion.
 fn helps<K>(change: &Change<K>, old: Option<Arc<K>>, differs: fn(&K, &K) -> bool) -> bool {
     match change {
         Change::Applied { new, .. } => old.is_none_or(|old| differs(&old, new)),

@@ -24,7 +24,7 @@ const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 /// An unbound claim of the pod, and the existing volume chosen for it, or `None` if one is to be provisioned.
 pub type Found<'a> = (&'a PersistentVolumeClaim, Option<&'a PersistentVolume>);
 
-/// The pod's claims, looked up once for all nodes.
+/// The PersistentVolumeClaims of the pod that is being scheduled. They are looked up once, and then checked against each node.
 pub struct PodVolumeClaims<'a> {
     storage: &'a Storage,
     /// The volumes of the pod's bound claims, with `None` for a volume that does not exist.

@@ -27,7 +27,7 @@ pub struct Reserved {
 struct Reservation {
     node: String,
     claims: Vec<ObjectKey>,
-    /// Notified when the pod's claims, its node or the pod itself change.
+    /// Wakes a pod that waits for its volumes to be bound, when its claims, its node or the pod itself change.
     changed: Arc<Notify>,
 }
 
@@ -73,7 +73,7 @@ impl Reserved {
         changed
     }
 
-    /// Reverts the pod's assumed bindings.
+    /// Reverts the bindings of claims to volumes that the scheduler has assumed for the pod.
     pub fn release(&mut self, pod: &ObjectKey) {
         let Some(reservation) = self.pods.remove(pod) else {
             return;

@@ -22,12 +22,12 @@ const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 
 /// The way in which an unbound claim that waits for its first consumer can get its volume.
 pub enum Source<'a> {
-    /// A volume is already being provisioned for the node with this name.
+    /// A volume is already being provisioned for the PersistentVolumeClaim. The value is the name of the node that was selected for it.
     Made(&'a str),
-    /// This volume is reserved for the claim, so no other can be used.
+    /// This PersistentVolume is reserved for the claim that is being bound, so that claim can use no other volume.
     Kept(&'a PersistentVolume),
-    /// The claim is bound to an available volume, or else a new one is provisioned. The list holds the available volumes that are not
-    /// restricted to nodes with a certain label, the best first. The restricted volumes are looked up per node.
+    /// The PersistentVolumeClaim can be bound to an available volume, or else get a newly provisioned one. The list holds the available
+    /// volumes that need no particular node label, best match first. Volumes that need a node label are looked up separately for each node.
     Free(Vec<&'a PersistentVolume>),
 }
 

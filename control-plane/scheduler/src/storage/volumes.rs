@@ -15,7 +15,7 @@ pub struct Volumes {
     by_name: HashMap<String, Arc<PersistentVolume>>,
     /// The volumes without a `claimRef`, by storage class.
     free: HashMap<String, ByNode<PersistentVolume>>,
-    /// The names of the volumes that have a `claimRef`, by the claim that it names.
+    /// The names of the reserved PersistentVolumes, keyed by the claim in their `claimRef`.
     kept: HashMap<ObjectKey, BTreeSet<String>>,
 }
 

@@ -17,13 +17,13 @@ use super::compiled::{Additional, Check, Child, Node, Types, list_key};
 use super::failures::Failures;
 use super::path::Path;
 
-/// The value at the same location in the old object, with that location's schema node.
+/// The value that a field of a custom resource had before an update, with the field's schema node.
 #[derive(Clone, Copy)]
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
-    /// Whether values that equal their old value are accepted without being validated. This only saves work, and does not affect whether
-    /// the object is valid.
+    /// Whether schema validation skips the fields that an update leaves unchanged. This only saves work, and does not affect whether the
+    /// object is valid.
     skips_unchanged: bool,
 }
 
@@ -133,10 +133,10 @@ struct Checker<'a, 'f, 'p> {
     value: &'a Value,
     old: Option<Old<'a>>,
     path: &'a Path<'a>,
-    /// The collector of failures, or `None` if only the outcome is needed.
+    /// The collector of schema validation failures, or `None` if the caller only needs to know whether the value is valid.
     failures: Option<&'f mut Failures<'p>>,
     outcome: Outcome,
-    /// Whether a check of this string has already failed. Upstream reports only one problem per string.
+    /// Whether the string that is being validated has already failed a check of its schema. Upstream reports only one problem per string.
     text_failed: bool,
 }
 
@@ -191,7 +191,8 @@ impl<'a> Checker<'a, '_, '_> {
         });
     }
 
-    /// Records a failure that upstream attributes to no field.
+    /// Records a schema validation failure without a field path, as upstream does for some checks. `message` builds the text from the path
+    /// of the current value.
     fn whole(&mut self, message: impl FnOnce(&str) -> String) {
         self.outcome.valid = false;
         if let Some(failures) = &mut self.failures {
@@ -393,7 +394,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    /// Merges the outcome of validating a part of the value.
+    /// Adds the result of validating one field or list item to the result for the value that contains it.
     fn merge(&mut self, part: Outcome) {
         self.outcome.valid &= part.valid;
         self.outcome.fulfilled = self.outcome.fulfilled.saturating_add(part.fulfilled);
@@ -526,7 +527,8 @@ impl<'a> Checker<'a, '_, '_> {
     }
 }
 
-/// The items of a keyed list in the old object, before an update.
+/// The items that a list with `x-kubernetes-list-map-keys` had before an update, indexed by key so that each new item can be compared with
+/// its old value.
 struct OldItems<'v> {
     node: &'v Node,
     skips_unchanged: bool,

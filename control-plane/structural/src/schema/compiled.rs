@@ -82,11 +82,11 @@ pub(crate) struct Flags {
     pub embedded: bool,
     /// Whether `x-kubernetes-map-type` is `atomic`.
     pub atomic_map: bool,
-    /// This node or one below it has a default.
+    /// Whether this schema node or any node below it has a default value.
     pub defaults: bool,
-    /// Whether this node or one below it is an embedded resource.
+    /// Whether this schema node or any node below it has `x-kubernetes-embedded-resource`.
     pub embeds: bool,
-    /// Whether this node or one below it is a list of type `set` or `map`.
+    /// Whether this schema node or any node below it is a list whose `x-kubernetes-list-type` is `set` or `map`.
     pub unique: bool,
     /// Whether this schema node or any node below it has `x-kubernetes-validations`.
     pub rules: bool,
@@ -119,7 +119,7 @@ pub(crate) struct Node {
     pub default_size: Size,
     /// The list's `x-kubernetes-list-map-keys`.
     pub keys: Box<[String]>,
-    /// The constraints on the value, in the order in which they are checked.
+    /// The constraints that this schema node puts on a value, such as `enum`, in the order in which they are checked.
     pub checks: Box<[Check]>,
     /// The CEL rules from `x-kubernetes-validations`.
     pub rules: Option<Box<Rules>>,
@@ -151,7 +151,7 @@ pub(crate) enum Check {
 pub(crate) enum Child<'s> {
     Property(&'s Arc<Node>),
     Entry(&'s Arc<Node>),
-    /// The field is allowed, but has no schema.
+    /// The schema of the enclosing object allows this field, but gives no schema for its value.
     Any,
     Unknown,
 }

@@ -60,7 +60,8 @@ struct Pruner {
 }
 
 impl Pruner {
-    /// Prunes one value. `kept` means that unknown fields are preserved, because the schema of an enclosing list says so.
+    /// Removes the fields that the schema `node` does not declare from `value`, recursively. If `kept` is set, unknown fields are
+    /// preserved, because an enclosing list has `x-kubernetes-preserve-unknown-fields`.
     fn value(&mut self, value: &mut Value, node: Option<&Node>, kept: bool, path: &Path<'_>) {
         match (value, node) {
             (Value::Object(map), Some(node)) => {
@@ -195,7 +196,7 @@ fn replace_null(value: &mut Value, node: &Node) {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Malformed {
     Reject,
-    /// Drop the malformed metadata. Objects from the store may have been written before it was validated.
+    /// Drop an object's malformed metadata instead of failing. A stored object may have been written before its metadata was validated.
     Drop,
 }
 

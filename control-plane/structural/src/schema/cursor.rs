@@ -11,7 +11,8 @@ use super::compiled::{Additional, Child, Node, Types};
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'s> {
     kind: Kind<'s>,
-    /// Whether the schema preserves unknown fields at this location or at an enclosing one.
+    /// Whether `x-kubernetes-preserve-unknown-fields` is set on the schema of this location in a custom resource, or on an enclosing
+    /// schema.
     preserve: bool,
 }
 
@@ -26,17 +27,17 @@ enum Kind<'s> {
     Metadata,
 }
 
-/// How values are merged at one location in a schema.
+/// How server-side apply merges one value of a custom resource, according to its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge<'s> {
-    /// A scalar, with the type name that error messages use for it: `string`, `numeric`, `boolean`, or an empty string if it may have any
-    /// type.
+    /// The value is a scalar, which server-side apply replaces as a whole. The string is its type in error messages: `string`, `numeric`,
+    /// `boolean`, or empty if it may have any type.
     Scalar(&'static str),
     /// A list, with its list type and the names of its key fields. Only a list of the type [`ListType::Map`] has key fields.
     List(ListType, &'s [String]),
-    /// A struct or map, which merges entry by entry unless it is atomic.
+    /// The value is a struct or map, which server-side apply merges entry by entry unless it is atomic.
     Map { atomic: bool },
-    /// The schema declares no type here, so maps merge entry by entry and lists are atomic.
+    /// The schema declares no type for the value, so server-side apply merges maps entry by entry and treats lists as atomic.
     Untyped,
     /// The built-in type `ObjectMeta`.
     Metadata,
@@ -72,7 +73,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// Returns how the values at this location merge.
+    /// Returns how server-side apply merges the value at this cursor.
     pub fn merge(self) -> Merge<'s> {
         let node = match self.kind {
             Kind::Resource(node) => {
@@ -97,7 +98,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// Whether the schema names this field.
+    /// Returns whether the schema at this cursor declares a field called `name`.
     pub fn declares(self, name: &str) -> bool {
         let resource = matches!(self.kind, Kind::Resource(_));
         resource && matches!(name, "apiVersion" | "kind" | "metadata")
@@ -106,7 +107,7 @@ impl<'s> Cursor<'s> {
                 .is_some_and(|node| node.property(name).is_some())
     }
 
-    /// Returns whether the schema allows fields with arbitrary names at this location.
+    /// Returns whether the schema allows the object at this cursor to have fields with arbitrary names.
     pub fn is_open(self) -> bool {
         let Some(node) = self.node() else {
             return true;
@@ -144,7 +145,8 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// Returns the schema's default value at this location. It is used when an item of a list lacks one of its key fields.
+    /// Returns the default value that the schema gives the field at this cursor. It is used when a list item lacks one of the fields in
+    /// `x-kubernetes-list-map-keys`.
     pub fn default(self) -> Option<&'s Value> {
         self.node()?.default.as_deref()
     }

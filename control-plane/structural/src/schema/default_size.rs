@@ -62,7 +62,8 @@ impl Size {
         }
     }
 
-    /// Computes the size of a value with its defaults applied. A size above the limit is not exact.
+    /// Computes the size that `value` would have with the defaults of the schema `node` applied. Counting stops at the size limit, so a
+    /// larger result is not exact.
     pub(super) fn filled(value: &Value, node: &Node) -> Size {
         let mut size = Size::of(value);
         size.add_defaults(value, node);
@@ -73,7 +74,7 @@ impl Size {
         self.values > MAX_VALUES || self.bytes > MAX_BYTES
     }
 
-    /// Adds the size of the defaults that `complete::fill` would apply to `value`.
+    /// Adds to this total the size of the schema defaults that `complete::fill` would apply to `value`.
     fn add_defaults(&mut self, value: &Value, node: &Node) {
         if !node.flags.defaults || self.is_too_large() {
             return;

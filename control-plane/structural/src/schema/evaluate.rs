@@ -18,13 +18,13 @@ use super::path::{EMPTY_PATH, OBJECT};
 /// The maximum size of a message that a rule's `messageExpression` produces.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
-/// The maximum number of warnings about rules that were already violated before an update.
+/// The maximum number of warnings about CEL validation rules that a custom resource already violated before an update.
 const MAX_WARNINGS: usize = 100;
 
-/// The signal that evaluation must stop, so that no further rule runs.
+/// The error that ends the evaluation of a custom resource's CEL validation rules early, so that no further rule runs.
 struct Stop;
 
-/// A value paired with the value at the same location in the old object.
+/// A value in an updated custom resource, paired with the value at the same path before the update.
 #[derive(Clone, Copy)]
 struct Pair<'v> {
     new: &'v Value,
@@ -36,7 +36,8 @@ struct Pair<'v> {
 #[derive(Clone, Copy, Default)]
 struct RatchetState<'v> {
     here: Option<Pair<'v>>,
-    /// The new and the old value of the nearest ancestor of the current field that also exists in the old object.
+    /// The new and old values of the nearest enclosing field that existed before the update. Validation ratcheting compares them if the
+    /// field being validated has no old value of its own.
     above: Option<Pair<'v>>,
 }
 
@@ -61,7 +62,8 @@ struct Evaluation<'e> {
     budget: Budget,
 }
 
-/// Evaluates all rules on an object. Returns warnings for the rules that were already violated before the update.
+/// Evaluates all CEL validation rules of the schema `root` on a custom resource. Returns warnings for the rules that were already violated
+/// before the update.
 pub(super) fn evaluate(
     root: &Node,
     object: &Value,

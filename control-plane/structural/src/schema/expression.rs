@@ -27,14 +27,15 @@ pub(crate) struct Rule {
     pub message: Box<str>,
     pub message_expression: Box<str>,
     pub reason: Reason,
-    /// The field at which errors are reported, relative to the rule's location. Empty means that location itself.
+    /// The field at which a violation of this CEL rule is reported, relative to the value that the rule validates. If it is empty, the
+    /// violation is reported at that value.
     pub field: Box<str>,
     /// The rule's `optionalOldSelf`, if it is set.
     pub optional_old: Option<bool>,
 }
 
 impl Rule {
-    /// Parses a rule. `schema` is the schema that declares it.
+    /// Parses one CEL rule of `x-kubernetes-validations`. `schema` is the schema that declares it.
     pub(crate) fn new(rule: &Value, schema: Props<'_>) -> Rule {
         let rule = Props(rule);
         let field = match rule.text("fieldPath") {
@@ -56,7 +57,7 @@ impl Rule {
         }
     }
 
-    /// Returns the text by which error messages identify the rule.
+    /// Returns the text by which error messages identify this CEL rule: its `message`, or else its expression.
     pub(crate) fn name(&self) -> &str {
         match &*self.message {
             "" => self.expression.trim(),

@@ -12,7 +12,7 @@ const MAX_FAILURES: usize = 2000;
 /// The validation failures of one value, with paths relative to the field at which validation began.
 #[derive(Debug)]
 pub(super) struct Failures<'p> {
-    /// The path of the field at which validation began. It is empty if validation began at the root of the object.
+    /// The path of the field at which schema validation began, such as `status`. It is empty if the whole object is validated.
     prefix: &'p str,
     /// The failures found so far, each with the message by which duplicates are detected.
     found: Vec<(String, FieldError)>,
@@ -34,7 +34,7 @@ impl<'p> Failures<'p> {
         self.found.truncate(length);
     }
 
-    /// Records a failure at `path`. `make` receives the field's full path.
+    /// Records a schema validation failure at `path`. `make` builds the error from the field's full path and `message`.
     pub(super) fn at(
         &mut self,
         path: &Path<'_>,

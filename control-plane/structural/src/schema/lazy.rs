@@ -12,7 +12,7 @@ use crate::props::Props;
 
 #[derive(Debug)]
 pub(crate) struct Schemas {
-    /// The stored CRD.
+    /// The JSON of the stored CRD, from which its schemas are compiled on first use.
     crd: Bytes,
     /// The compiled schema of each version, in the order of `spec.versions`. Equal parts are shared.
     nodes: OnceLock<Box<[Arc<Node>]>>,

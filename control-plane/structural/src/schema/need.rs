@@ -1,15 +1,15 @@
-//! Determines which parts of a stored value must be read to process an update that does not change that value.
+//! Determines which fields of a stored custom resource must be parsed to process an update that leaves them unchanged.
 //!
-//! A stored value is already pruned and defaulted, and validation ratchets: it tolerates errors in unchanged values. So an unchanged value
-//! matters only to the checks that do not ratchet, and to the constraints on an enclosing object that look into its members.
+//! A stored field is already pruned and defaulted, and validation ratcheting tolerates errors in unchanged fields. So an unchanged field
+//! matters only to the checks that do not ratchet, and to the constraints on an enclosing object that inspect its fields.
 
 use super::compiled::{Check, Child, Node};
 
-/// How much of a stored value must be read to process an update that does not change that value.
+/// How much of a field in a stored custom resource must be parsed to process an update that leaves the field unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The value does not need to be parsed. The update has the same result if the value is replaced with an arbitrary string in both the
-    /// old and the new object.
+    /// A stored field that an update leaves unchanged does not need to be parsed. The update would have the same result if the field held
+    /// an arbitrary string in both the old and the new object.
     Nothing,
     /// Only parts of the stored value must be read to process an update that leaves the value unchanged. If the value is an object, a
     /// separate `Need` for each of its fields says how much of that field must be read.

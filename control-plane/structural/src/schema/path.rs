@@ -16,7 +16,8 @@ pub(crate) struct Path<'a> {
 enum Step<'a> {
     Root,
     Field(&'a str),
-    /// The key of a map entry. As upstream, it is printed with a leading dot even at the start of a path, unlike a field name.
+    /// A step of a field path that selects a map entry by its key. As upstream, it is printed with a leading dot even at the start of a
+    /// path, unlike a field name.
     Entry(&'a str),
     Index(usize),
 }

@@ -7,13 +7,13 @@ use super::internal_form;
 use crate::props::{Additional, Props};
 use crate::schema::{Node, Rule, with_environment};
 
-/// The limit on the estimated worst-case cost of one rule.
+/// The limit on the estimated worst-case cost of one CEL validation rule in a CRD.
 const MAX_COST: u64 = 10_000_000;
-/// The limit on the estimated total cost of all rules of a schema.
+/// The limit on the estimated total cost of all CEL validation rules in a CRD's schema.
 const MAX_TOTAL_COST: u64 = 100_000_000;
 /// The maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: i64 = 3 * 1024 * 1024;
-/// The number of most expensive rules that the error names when the total cost exceeds its limit.
+/// How many of a CRD's most expensive CEL rules are named in the errors when the total cost of all rules exceeds its limit.
 const MAX_NAMED: usize = 4;
 
 /// Validates the CEL expressions of a schema and of all its nested schemas. If `unchanged` is set, the cost limit for a single expression
@@ -55,16 +55,18 @@ pub(super) fn validate(
 /// in an object.
 #[derive(Clone, Copy)]
 struct Location<'p> {
-    /// The maximum number of times that the schema's values can occur in an object, or `None` if that is unbounded.
+    /// The maximum number of values in one custom resource that this nested schema can apply to, or `None` if an enclosing list or map has
+    /// no size limit.
     times: Option<u64>,
-    /// The path of the enclosing list whose items cannot be correlated with their old values, if there is one.
+    /// The path of an enclosing list whose items cannot be matched with their values before an update, if there is one. CEL rules within
+    /// such a list may not use `oldSelf`.
     unrelated: Option<&'p FieldPath<'p>>,
     root: bool,
 }
 
 struct Walk<'a> {
     errors: &'a mut FieldErrors,
-    /// Whether the cost limit for a single expression is enforced.
+    /// Whether the limit on the estimated cost of a single CEL expression is enforced.
     limited: bool,
     total: u64,
     expensive: Vec<(u64, String)>,
@@ -211,7 +213,8 @@ impl Walk<'_> {
     }
 }
 
-/// Checks that an expression compiled, has the result type `type_name`, and can be turned into a program.
+/// Checks that a CEL expression compiled, has the result type `type_name`, and can be turned into a program. `name` is what a type error
+/// calls the expression, and `before` is the prefix of the other error messages.
 fn check<'s>(
     read: Result<Checked<'s>, cel::Issues>,
     type_name: &str,

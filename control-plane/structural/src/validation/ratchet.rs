@@ -22,7 +22,7 @@ pub(super) struct Options {
     pub require_known_review: bool,
     /// Whether the `caBundle` of the CRD's conversion webhook may be malformed.
     pub allow_invalid_authorities: bool,
-    /// The names of the versions whose schema has not changed.
+    /// The names of the CRD's versions whose schema the update leaves unchanged.
     pub unchanged: Vec<String>,
     /// The names of the CRD versions that already exceed the limit on selectable fields and may continue to. An empty name stands for the
     /// selectable fields that all versions share.

@@ -96,7 +96,7 @@ fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut Fi
 /// The restrictions on a subschema that follow from where it is nested in a CRD's schema, such as that it may have no default.
 #[derive(Clone, Copy, Default)]
 struct Context<'p> {
-    /// The reason why a default is forbidden here, if it is.
+    /// The reason why this part of a CRD's schema may not have a `default`, or `None` if it may.
     no_default: Option<&'p str>,
     /// Whether the schema is inside the `metadata`, `kind` or `apiVersion` of a resource.
     inside_meta: bool,

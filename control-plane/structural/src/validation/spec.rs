@@ -184,7 +184,7 @@ impl<'v> Spec<'v> {
         }
     }
 
-    /// Validates the names, and the fields that all versions share.
+    /// Validates a CRD's `spec.names`, and the fields of its spec that all versions share.
     fn validate_top(&self, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(first) = self.versions.first() {
             check_label(&path.child("version"), first.own.text("name"), errors);

@@ -17,7 +17,8 @@ const TYPES: [(&str, &str); 5] = [
     ("Pods", "pods"),
     ("Resource", "resource"),
 ];
-/// The validator of each metric source, in the order in which upstream checks them. Only the first source that is set is validated.
+/// The metric source fields of a HorizontalPodAutoscaler's metric, each with its validator, in the order in which upstream checks them.
+/// Only the first field that is set is validated.
 const SOURCES: [(&str, Source); 5] = [
     ("object", object),
     ("external", external),
@@ -179,7 +180,7 @@ fn identifier(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The target of a metric source, after its own fields have been validated.
+/// The `target` of a HorizontalPodAutoscaler's metric, after its fields have been validated.
 struct Target<'a>(&'a Value);
 
 impl Target<'_> {

@@ -6,9 +6,9 @@ use serde_json::Value;
 use crate::checks::Errors;
 use crate::names;
 
-/// The maximum number of configuration entries in a claim or a class.
+/// The maximum number of driver configuration entries in a ResourceClaim or a DeviceClass.
 pub(super) const CONFIGURATIONS_LIMIT: usize = 32;
-/// The maximum size of opaque data, in bytes.
+/// The maximum size in bytes of the opaque JSON that is exchanged with a device driver, such as configuration parameters.
 const DATA_BYTES: usize = 10 << 10;
 
 pub(super) fn configuration(config: &Value, path: &FieldPath<'_>, errors: &mut Errors) {

@@ -22,7 +22,8 @@ const TAINTS_LIMIT: usize = 16;
 const CONSUMED_SETS_LIMIT: usize = 2;
 const COUNTERS_LIMIT: usize = 32;
 
-/// Checks that a node selector has exactly one term, because the selectors of a claim's devices are joined into one.
+/// Checks that a node selector in a ResourceSlice has exactly one term. That is required because the selectors of all devices allocated to
+/// a claim are combined into one.
 pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if selector.list(&["nodeSelectorTerms"]).len() != 1 {
         let shown = as_internal(
@@ -38,7 +39,7 @@ pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Erro
     }
 }
 
-/// Validates one device of a slice. `own_nodes` means that each device of the slice must say from which nodes it can be used.
+/// Validates one device of a ResourceSlice. If `own_nodes` is set, the device itself must say from which nodes it can be used.
 pub(super) fn device(
     device: &Value,
     old: Option<&Value>,
@@ -108,7 +109,7 @@ fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates a set of counters. `name` is the field that holds the set's name.
+/// Validates a counter set in a ResourceSlice, or a device's consumption of one. `name` is the field that holds the set's name.
 pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     match set.text(&[name]) {
         "" => errors.push(FieldError::required(&path.child(name), "")),

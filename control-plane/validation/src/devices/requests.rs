@@ -102,7 +102,7 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates the fields of a request that say which devices it wants, and how many.
+/// Validates the fields of a ResourceClaim's device request that say which devices it wants, and how many.
 fn expected(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let class_path = path.child("deviceClassName");
     match request.text(&["deviceClassName"]) {
@@ -171,7 +171,7 @@ impl<'s> RequestNames<'s> {
         }
     }
 
-    /// Checks that each name in the `requests` of `holder` refers to a request of the claim.
+    /// Checks that each name in the `requests` field of `holder` refers to one of a ResourceClaim's device requests.
     pub(super) fn check_all(&self, holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         let check = |name: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
             self.check(name.as_str().unwrap_or_default(), path, errors);

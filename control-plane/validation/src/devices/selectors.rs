@@ -13,7 +13,7 @@ use crate::match_conditions::reject;
 
 const SELECTORS_LIMIT: usize = 32;
 const EXPRESSION_BYTES: usize = 10 << 10;
-/// The limit on a selector's worst-case cost for one device.
+/// The limit on the estimated worst-case cost of evaluating a CEL device selector on one device.
 const COST_LIMIT: u64 = 1_000_000;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
@@ -45,7 +45,7 @@ fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Compiles a selector and returns its estimated worst-case cost.
+/// Compiles the CEL expression of a device selector, and returns its estimated worst-case cost.
 fn cost(expression: &str) -> Result<u64, CompileError> {
     let checked = ENVIRONMENT.check(expression);
     let checked =

@@ -142,7 +142,7 @@ fn pool(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Checks that exactly one field of a slice says from which nodes its devices can be used.
+/// Checks that a ResourceSlice sets exactly one of the fields that say from which nodes its devices can be used.
 fn nodes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     let mut reported = Vec::new();

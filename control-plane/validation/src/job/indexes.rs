@@ -2,7 +2,7 @@
 
 use api_machinery::go_quote;
 
-/// Counts the indexes that a string lists. They must be in order and below `completions`.
+/// Counts the Job completion indexes in a list such as `1,3-5`. They must be in increasing order and below `completions`.
 ///
 /// # Errors
 ///

@@ -35,7 +35,7 @@ fn number(job: &Value, field: &str) -> i64 {
     job.number(&["status", field]).unwrap_or_default()
 }
 
-/// A change of a job's status that is being validated.
+/// An update of a Job's status that is being validated: the new Job, the old Job and the errors found so far.
 struct Change<'a> {
     job: &'a Value,
     old: &'a Value,
@@ -185,7 +185,7 @@ impl Change<'_> {
         }
     }
 
-    /// Checks that the completed and failed indexes are in order, are below `completions`, and do not overlap.
+    /// Checks that `completedIndexes` and `failedIndexes` in a Job's status are in order, are below `completions`, and do not overlap.
     fn indexes(&mut self) {
         let job = self.job;
         let text = |field: &str| job.text(&["status", field]);

@@ -7,7 +7,7 @@ use super::indexes;
 use crate::checks::{Errors, not_negative};
 
 const RULES_LIMIT: usize = 20;
-/// The maximum length of a string of indexes, in bytes.
+/// The maximum length of `succeededIndexes` in a Job's success policy, in bytes.
 const INDEXES_LIMIT: usize = 64 * 1024;
 
 /// Validates the success policy of an indexed Job's spec.
@@ -53,7 +53,7 @@ fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut Error
     }
 }
 
-/// Validates a string of indexes and returns how many it lists, or 0 if it is invalid.
+/// Validates `succeededIndexes` in a Job's success policy, such as `1,3-5`. Returns how many indexes it lists, or 0 if it cannot be parsed.
 fn listed(text: &str, completions: i64, path: &FieldPath<'_>, errors: &mut Errors) -> i64 {
     if text.len() > INDEXES_LIMIT {
         errors.push(FieldError::too_long(path, INDEXES_LIMIT));

@@ -8,7 +8,7 @@ use crate::checks::Errors;
 use crate::copy_field;
 use crate::values::each;
 
-/// Fields that say where pods run, except for affinity.
+/// The fields of a Job's pod template that control scheduling, apart from `affinity`.
 const SCHEDULING_FIELDS: [&[&str]; 3] = [&["nodeSelector"], &["tolerations"], &["schedulingGates"]];
 const AFFINITY: [&str; 1] = ["affinity"];
 const NODE_AFFINITY: [&str; 2] = ["affinity", "nodeAffinity"];
@@ -49,8 +49,8 @@ fn has_no_pods(job: &Value) -> bool {
         && job.number(&["status", "active"]).unwrap_or_default() == 0
 }
 
-/// Copies the scheduling fields that a Job update may change from the `new` pod spec into `expect`, the spec that `new` is then compared
-/// with. A change of those fields thus passes the comparison.
+/// Lets a Job update change the scheduling fields of its pod template, by copying them from the `new` pod spec into `expect`. The caller
+/// then rejects any remaining difference between the two specs.
 fn allow_scheduling_fields(expect: &mut Value, new: &Value) {
     for field in SCHEDULING_FIELDS {
         copy_field(expect, new, field);

@@ -72,7 +72,8 @@ struct OldProfile {
     annotation: String,
     list: &'static str,
     index: usize,
-    /// The equivalent `appArmorProfile` field, or `None` if the annotation is not a valid profile.
+    /// The value of `appArmorProfile` that is equivalent to a container's AppArmor annotation, or `None` if the annotation is not a valid
+    /// profile.
     profile: Option<Value>,
 }
 

@@ -81,7 +81,8 @@ fn images(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Error
     true
 }
 
-/// Checks that `activeDeadlineSeconds` only decreases. Returns whether validation should continue.
+/// Checks that a pod update does not increase or remove `activeDeadlineSeconds`. Returns false if the new value is an invalid number, in
+/// which case the rest of the update is not validated.
 fn deadline(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let seconds = |spec: &Value| spec.number(&["activeDeadlineSeconds"]);
     let (new, old) = (seconds(spec), seconds(old));
@@ -135,8 +136,8 @@ fn no_new_gates(spec: &Value, old: &Value, list: &FieldPath<'_>, errors: &mut Er
     }
 }
 
-/// Checks that `nodeSelector` only gains labels. It then resets the field in `allowed` to the old value, so that the later comparison
-/// ignores it.
+/// Checks that a pod update only adds labels to `nodeSelector`. `allowed` is a copy of the new spec. Its `nodeSelector` is then reset to
+/// the old value, so that the caller does not report it as a forbidden change.
 fn narrowed_selector(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &[&str] = &["nodeSelector"];
     let new = allowed.map(FIELD);

@@ -48,7 +48,8 @@ pub(super) fn check(object: &Value, old: &Value, now: Timestamp, errors: &mut Er
     errors.push(FieldError::invalid(&STATUS, "", why).without_value());
 }
 
-/// Returns the type of the request's condition. A valid status has at most one, and it is true.
+/// Returns the type of a PodCertificateRequest's condition, such as `Issued`. A valid status has at most one condition, and that condition
+/// is true.
 fn outcome(request: &Value) -> Option<&str> {
     let condition = request.list(&["status", "conditions"]).first()?;
     Some(condition.text(&["type"]))
@@ -151,7 +152,8 @@ fn is_email_address(text: &str) -> bool {
     parts.is_some_and(|(user, domain)| !user.is_empty() && !domain.is_empty())
 }
 
-/// Checks that the times in the status are those of the certificate, and that its lifetime is what was asked for.
+/// Checks that `notBefore` and `notAfter` in a PodCertificateRequest's status match the issued certificate `leaf`, and that the
+/// certificate's lifetime is what the request asked for.
 fn validity_error(
     object: &Value,
     leaf: &X509Certificate<'_>,

@@ -34,7 +34,7 @@ pub(super) fn annotation_keys(holder: &Value, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// Validates the values of the annotations of a pod or template that the cluster interprets.
+/// Validates the annotations that have a meaning to Kubernetes on a pod or pod template, such as the mirror pod annotation.
 pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.annotations().is_none() {
         return;

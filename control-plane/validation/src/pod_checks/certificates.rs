@@ -15,7 +15,7 @@ const KEY_TYPES: [&str; 6] = [
     "ED25519",
 ];
 
-/// Validates a source that selects trust bundles either by name, or by signer and labels.
+/// Validates the `clusterTrustBundle` source of a projected volume, which selects bundles either by name, or by signer and labels.
 pub(super) fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let [name, signer] = ["name", "signerName"].map(|field| source.field(&[field])?.as_str());
     let (selector, selector_path) = (

@@ -5,16 +5,17 @@ use std::collections::{BTreeSet, HashMap};
 use api_machinery::{FieldPath, ObjectExt};
 use serde_json::Value;
 
-/// The pod or the template whose spec is checked.
+/// The pod or pod template that is being validated, with the data that the checks of its spec share.
 pub(super) struct PodContext<'s> {
-    /// The pod or template, which holds the metadata and the `spec`.
+    /// The whole pod or pod template that is being validated, with its `metadata` and `spec`.
     pub holder: &'s Value,
-    /// Whether this is a pod. Templates are checked less strictly, because missing fields may still be set when a pod is created.
+    /// Whether the object being validated is a pod rather than a pod template. Templates are checked less strictly, because missing fields
+    /// may still be set when a pod is created.
     pub is_pod: bool,
     pub spec: &'s Value,
-    /// The spec that an update replaces.
+    /// The pod spec before the update that is being validated, or `None` on a create.
     pub old: Option<&'s Value>,
-    /// The well-formed volumes of the spec, by name.
+    /// The volumes of the pod spec that passed validation, by name.
     pub volumes: HashMap<&'s str, &'s Value>,
     /// The names of the claims in the spec's `resourceClaims`.
     pub claims: BTreeSet<&'s str>,

@@ -36,7 +36,7 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-/// The divisors that are allowed for resources measured in bytes.
+/// The values of `divisor` that a downward API `resourceFieldRef` may have for a resource that is measured in bytes.
 const BYTES: [&str; 13] = [
     "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
 ];

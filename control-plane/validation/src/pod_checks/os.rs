@@ -12,9 +12,9 @@ const IN_SPEC: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessName
 
 /// The fields that a pod for one operating system may not set.
 struct ForbiddenFields {
-    /// The forbidden fields of the pod as a whole.
+    /// The pod-level fields that a pod may not set if it is for this operating system.
     pod: &'static [&'static str],
-    /// The forbidden fields in the security contexts of the pod's containers.
+    /// The fields that a container's security context may not set if the pod is for this operating system.
     container: &'static [&'static str],
     detail: &'static str,
 }

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The simulated API's objects, and the changes that the scheduler has not seen yet: one stream for claims, one for volumes.
+/// A simulated cluster for property tests of volume binding. It holds a scheduler, the claims and volumes in the API, and one queue each
+/// for the claim and volume changes that the scheduler has not seen yet.
 struct World {
     scheduler: Scheduler,
     claims: BTreeMap<String, PersistentVolumeClaim>,
@@ -151,8 +152,8 @@ impl World {
         self.finish();
     }
 
-    /// Binds the pods whose volume bindings have been written to their nodes, once the scheduler has seen all changes of claims and
-    /// volumes.
+    /// Simulates the last step of scheduling: binds each pod to its node if its volume bindings have been written. Does nothing until the
+    /// scheduler has seen all changes of claims and volumes.
     fn finish(&mut self) {
         if !self.unseen_claims.is_empty() || !self.unseen_volumes.is_empty() {
             return;

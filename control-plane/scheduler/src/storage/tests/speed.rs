@@ -7,7 +7,7 @@ use super::*;
 const NODES: usize = 5_000;
 const PODS: usize = 5_000;
 
-/// A function that returns the additional objects to create for a node, given its name.
+/// A function that returns the storage objects that a benchmark creates for the node with the given name.
 type PerNode = fn(&str) -> Vec<Value>;
 
 fn capacity(node: &str) -> Vec<Value> {
