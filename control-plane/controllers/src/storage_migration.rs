@@ -32,11 +32,12 @@ const FIELD_MANAGER: &str = "storage-version-migrator-controller";
 /// same time as the migration.
 const DISCOVERY_WAIT: SignedDuration = SignedDuration::from_mins(1);
 const PAGE_SIZE: usize = 500;
-/// The number of objects that are written in one reconciliation. A deletion of the migration is noticed between two reconciliations.
+/// The number of objects that a storage version migration rewrites in one reconciliation. If the StorageVersionMigration is deleted, the
+/// controller notices that only between two such batches.
 const BATCH_SIZE: usize = 100;
 const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
-/// Starts the migrator. The keys of its queue are a resource's group and name.
+/// Starts the storage version migrator. Each key in its queue is the API group and name of a resource to migrate.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let keys = queue.clone();
     context
@@ -122,7 +123,7 @@ impl Controller for Migrator {
 }
 
 impl Migrator {
-    /// Returns the resource, or the reason why its migration fails.
+    /// Looks up in discovery the API resource that `migration` is to migrate. The inner error is the reason why the migration must fail.
     async fn find_resource(
         &self,
         key: &ObjectKey,
@@ -166,7 +167,7 @@ impl Migrator {
         )
     }
 
-    /// Records the beginning of the migration, unless it has begun, and lists the objects to write.
+    /// Marks a StorageVersionMigration as running, unless it has already begun, and lists the objects that it must rewrite.
     async fn begin(&self, migration: &mut Migration, resource: ApiResource) -> Outcome<Work> {
         let (client, now) = (&self.context.client, self.context.now());
         let path = resource.path(None, "");
@@ -273,7 +274,8 @@ async fn migrate_batch(client: &Client, work: &mut Work) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns whether the object has gone with its namespace. Any other 404 may mean that the API version is no longer served.
+/// Returns whether `status` is a 404 error which says that the object's namespace no longer exists. Any other 404 may mean that the API
+/// version is no longer served.
 fn is_namespace_gone(status: &Status) -> bool {
     is_not_found(status) && status.message.starts_with("namespaces ")
 }

@@ -25,8 +25,8 @@ use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, condition, node_name, taints};
 
-/// The handover period after a new leader starts. During it, a toleration is counted from the time when its taint was added, so that the
-/// previous leader's eviction timers continue.
+/// The period after a new leader starts the taint eviction controller during which `tolerationSeconds` is counted from the time when the
+/// taint was added. This way the previous leader's eviction timers continue.
 const HANDOVER: SignedDuration = SignedDuration::from_secs(30);
 
 /// The UID and eviction deadline of each pod, by key.
@@ -85,9 +85,9 @@ fn is_evicted(pod: &Pod) -> bool {
     pod.is_deleting() && condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True")
 }
 
-/// Returns the eviction deadline `at`, postponed if it passed well before this leader `started`, and thus during an outage. The nodes then
-/// get five minutes from the leader's start to come back. If the pod's `toleration` is shorter, it is counted again from the leader's start
-/// instead, as upstream does.
+/// Returns a pod's eviction deadline `at`, or a later one if `at` passed during an outage, which means well before this leader `started`.
+/// The later deadline is five minutes after the leader's start, so that the nodes have time to come back. If the pod's `toleration` is
+/// shorter than that, it is counted again from the leader's start instead, as upstream does.
 fn after_outage(at: Timestamp, started: Timestamp, toleration: SignedDuration) -> Timestamp {
     if at < started - HANDOVER {
         started + toleration.min(SignedDuration::from_mins(5))

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use api_machinery::Status;
 
-/// An address that may be connected to.
+/// An IP address that has been validated as one to which the API server may connect on behalf of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct AllowedAddress(IpAddr);
 

@@ -44,7 +44,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// The location of a server, as a user's configuration specifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Location {
-    /// A host name or IP address, and a port.
+    /// The server is specified by a host name or IP address, and a port.
     Host(String, u16),
     Service {
         namespace: String,
@@ -73,7 +73,7 @@ impl Location {
     }
 }
 
-/// Makes the connections to one server.
+/// Opens TLS connections to one server, which is given by a host name or by a Service.
 #[derive(Clone)]
 pub struct Connector {
     dialer: Arc<Dialer>,
@@ -96,13 +96,14 @@ impl Connector {
         }
     }
 
-    /// Connects through the proxy that the settings name for this server, if any.
+    /// Makes this connector reach its server through the HTTP proxy that `settings` specify for that server, if there is one.
     pub fn proxied(self, settings: &ProxySettings) -> Self {
         let proxy = settings.proxy_for(&self.location);
         Self { proxy, ..self }
     }
 
-    /// Picks a ready endpoint at random. Returns `None` unless the server is a Service that has one.
+    /// Picks a random ready endpoint of the Service that this connector connects to. Returns `None` if it has none, or if the connector's
+    /// server is not a Service.
     pub fn any_endpoint(&self) -> Option<Target> {
         match &*self.location {
             Location::Service {
@@ -120,7 +121,8 @@ impl Connector {
         Self { endpoint, ..self }
     }
 
-    /// An HTTP client that keeps its connections, and accepts the sloppy headers that Go's client accepts.
+    /// Builds an HTTP client that uses this connector and pools its connections. It accepts the same malformed response headers as Go's
+    /// client.
     pub fn client<B>(self) -> Client<Self, B>
     where
         B: Body + Send,
@@ -140,11 +142,11 @@ impl Connector {
             .build(self)
     }
 
-    /// Opens a dedicated TLS connection outside the pool.
+    /// Opens a dedicated TLS connection to this connector's server, bypassing the HTTP client's connection pool.
     ///
     /// # Errors
     ///
-    /// Fails if a Service has no ready endpoint, or the server is unreachable or not trusted.
+    /// Fails if the server is a Service that has no ready endpoint, or if it is unreachable or not trusted.
     pub async fn open(&self) -> Result<TlsStream<Stream>, Failure> {
         if let Location::Host(..) = &*self.location {
             self.dialer.admit_host(&self.location.server_name())?;
@@ -208,7 +210,8 @@ impl Connector {
     }
 }
 
-/// Connects to the first of a host's addresses that accepts. As in Go, the error is that of one address.
+/// Resolves `host`, and connects to the first of its allowed addresses that accepts a connection. If none does, the error describes the
+/// failure of only one address, as in Go.
 async fn by_name(host: &str, port: u16, is_allowed: fn(IpAddr) -> bool) -> Result<Stream, Failure> {
     let mut found = connect::resolve(host, port).await?;
     found.retain(|address| is_allowed(address.ip()));

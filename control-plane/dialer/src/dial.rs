@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 
 use super::Stream;
 
-/// The timeout of a direct connection. It is shorter than the dialer's timeout, so that the error can report why each route failed.
+/// The timeout for connecting to an address directly, without a tunnel. It is shorter than the dialer's overall timeout, so that the
+/// dialer's error can report why each route failed.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn direct(address: SocketAddr) -> Result<Stream, Error> {

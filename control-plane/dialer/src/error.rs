@@ -33,10 +33,11 @@ pub(crate) enum DialFailure {
 /// The reason why a connection could not be opened through a node's tunnel.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TunnelError {
-    /// The agent refused, with this message, because the address belongs neither to one of its pods nor to the node.
+    /// The node's agent refused to connect, because the requested address belongs neither to the node nor to one of its pods. Holds the
+    /// agent's error message.
     #[error("{0}")]
     Forbidden(String),
-    /// The agent could not connect to the address, and sent this message.
+    /// The node's agent could not connect to the address that was requested through its tunnel. Holds the agent's error message.
     #[error("{0}")]
     Unreachable(String),
     #[error("node {node:?} has no open tunnel to this server")]

@@ -48,7 +48,7 @@ pub use tunnel::serve_tunnel;
 
 /// How long connecting may take, over any route.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a direct connection may take before the tunnel is tried as well.
+/// How long the dialer waits for a direct connection to a node or pod before it also tries the tunnel that the node's agent keeps open.
 const HEAD_START: Duration = Duration::from_millis(300);
 
 /// The destination of a connection.
@@ -73,7 +73,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// An open connection.
 pub type Stream = Box<dyn Duplex>;
 
-/// Connects directly or through a node's tunnel.
+/// Opens the API server's connections to pods, node agents and Service endpoints, either directly or through the tunnel that a node's agent
+/// keeps open.
 pub struct Dialer {
     reader: Arc<dyn ObjectReader>,
     tunnels: Tunnels,

@@ -40,7 +40,7 @@ impl ProxySettings {
         self
     }
 
-    /// The proxy that leads to a server, if any.
+    /// Returns the HTTP proxy through which the server at `location` is reached, or `None` if no proxy is used for it.
     pub fn proxy_for(&self, location: &Location) -> Option<Intercept> {
         let Location::Host(..) = location else {
             return None;

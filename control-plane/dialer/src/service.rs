@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{Dialer, Target};
 use crate::AllowedAddress;
 
-/// The label that names a slice's Service.
+/// The label on an EndpointSlice that names the Service to which it belongs.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 impl Dialer {
@@ -99,7 +99,7 @@ impl Dialer {
     }
 }
 
-/// Whether the pod has the address.
+/// Returns whether `address` is one of the IP addresses in the pod's status.
 pub fn is_address_of(pod: &Value, address: &str) -> bool {
     let mut all = pod.list(&["status", "podIPs"]).iter();
     pod.text(&["status", "podIP"]) == address || all.any(|own| own.text(&["ip"]) == address)

@@ -42,7 +42,7 @@ pub fn client_tls(
     })
 }
 
-/// Describes a handshake failure, using Go's error text for the errors that administrators know from Go programs.
+/// Returns the error message for a failed TLS handshake. Errors that administrators know from Go programs get the same text as in Go.
 pub(super) fn go_message(error: &rustls::Error) -> String {
     let rustls::Error::InvalidCertificate(reason) = error else {
         return format!("tls: {error}");

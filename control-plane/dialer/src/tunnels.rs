@@ -47,7 +47,7 @@ impl Tunnel {
 
 /// The reason why a stream could not be opened through a tunnel.
 enum Failure {
-    /// The tunnel broke. Another tunnel may still work.
+    /// The tunnel to the node broke while a stream was being opened through it. Another tunnel to that node may still work.
     Broken(hyper::Error),
     Rejected(TunnelError),
 }
@@ -134,7 +134,8 @@ impl Tunnels {
         Err(error)
     }
 
-    /// Waits until the node's newest tunnel is not the `broken` one and returns it, or returns `None` at the deadline.
+    /// Waits until the newest tunnel of `node` is a different one than `broken`, and returns that tunnel. Returns `None` if `deadline`
+    /// passes first.
     async fn other_than(
         &self,
         broken: Option<&Arc<Tunnel>>,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::InflightLimits;
 
-/// The annotation that says whether the API servers keep an object's `spec` up to date.
+/// The annotation that says whether the API servers keep the `spec` of a default FlowSchema or PriorityLevelConfiguration up to date.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 const EXEMPT: &str = "exempt";
 pub(crate) const CATCH_ALL: &str = "catch-all";
@@ -109,7 +109,7 @@ pub(crate) fn is_mandatory(object: &Value) -> bool {
     [EXEMPT, CATCH_ALL].contains(&object.name())
 }
 
-/// A write that brings the stored objects closer to the defaults.
+/// A write that brings the stored FlowSchemas and PriorityLevelConfigurations in line with the default ones.
 #[derive(Debug, PartialEq)]
 pub enum Change {
     Create(Value),

@@ -45,8 +45,8 @@ pub struct InflightLimits {
     pub read_only: u32,
     /// The value of `--max-mutating-requests-inflight`.
     pub mutating: u32,
-    /// Whether priority and fairness is enabled. If so, the priority levels share the sum of both limits. Otherwise each limit applies
-    /// separately, and 0 means unlimited.
+    /// Whether API Priority and Fairness is enabled. If so, the priority levels share the sum of the limits on read-only and on mutating
+    /// requests. Otherwise each of the two limits applies separately, and 0 means unlimited.
     pub priority_and_fairness: bool,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct ConfiguredLevel {
     uid: Option<HeaderValue>,
 }
 
-/// A FlowSchema with its priority level.
+/// A FlowSchema together with the priority level to which it assigns the requests that it matches.
 #[derive(Debug)]
 pub struct Classification {
     name: Arc<str>,

@@ -13,14 +13,14 @@ use crate::stats::Rejection;
 const LEVELS: &str = "ActiveQueues IsIdle IsQuiescing WaitingRequests ExecutingRequests DispatchedRequests RejectedRequests \
     TimedoutRequests CancelledRequests";
 const QUEUES: &str = "Index PendingRequests ExecutingRequests SeatsInUse NextDispatchR InitialSeatsSum MaxSeatsSum TotalWorkSum";
-/// The column names of `dump_requests`. The misspelling `FlowDistingsher` is upstream's.
+/// The column names of the flow control debug table `dump_requests`. The misspelling `FlowDistingsher` is upstream's.
 const REQUESTS: &str = "FlowSchemaName QueueIndex RequestIndexInQueue FlowDistingsher ArriveTime InitialSeats FinalSeats \
     AdditionalLatency StartTime";
 const DETAILS: &str = "UserName Verb APIPath Namespace Name APIVersion Resource SubResource";
 /// The queue index beyond which the flow control debug output lists only non-empty queues, because a priority level may have millions of
 /// queues.
 const IDLE_QUEUES_LIMIT: usize = 1024;
-/// The maximum width of a column. A longer cell does not widen it.
+/// The maximum width of a column in the flow control debug tables. A longer cell does not widen its column.
 const WIDTH_LIMIT: usize = 200;
 
 type Row = Vec<String>;

@@ -15,7 +15,7 @@ use crate::{Seats, release_while, too_many_requests};
 
 /// How long a request without a deadline waits for a seat.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The queuing parameters of the internal levels, which have no PriorityLevelConfiguration.
+/// The queuing parameters of the server's internal priority levels, which have no PriorityLevelConfiguration.
 pub(crate) const INTERNAL_QUEUING: Queuing = Queuing {
     queues: 128,
     hand_size: 2,

@@ -21,7 +21,7 @@ enum Sample {
     Histogram(Histogram),
 }
 
-/// The series of one scrape, keyed by metric in the form `name: help`.
+/// The time series collected for one metrics scrape, grouped by metric. Each key is a metric's name and help text, written as `name: help`.
 #[derive(Default)]
 struct Samples(BTreeMap<&'static str, Vec<Series>>);
 

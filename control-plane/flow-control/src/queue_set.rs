@@ -17,12 +17,13 @@ use crate::request::{Flow, Request};
 use crate::shuffle_sharding::deal;
 use crate::stats::{Load, Rejection, RetryAfter, SchemaStats, Utilization};
 
-/// The execution time that a queue is charged per seat until the request's real duration is known.
+/// The estimated execution time of a request. Fair queuing charges it to the request's queue for each seat, until the real duration is
+/// known.
 pub(crate) const ESTIMATED_SECONDS: f64 = 0.001;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Queuing {
-    /// The number of queues. If it is zero, a request that finds no free seat is rejected.
+    /// The number of queues of a priority level. If it is zero, a request that finds no free seat is rejected instead of queued.
     pub queues: usize,
     pub hand_size: usize,
     pub length_limit: usize,
@@ -82,14 +83,15 @@ pub(crate) struct QueueSet {
     pub virtual_time: f64,
     pub schemas: BTreeMap<Arc<str>, SchemaStats>,
     pub utilization: Utilization,
-    /// The current time, measured from the creation of the level.
+    /// The current time, measured from the creation of the priority level.
     pub now: Duration,
     released: Holdings,
     retry_after: RetryAfter,
 }
 
 impl QueueSet {
-    /// Advances the clock to `now`. It must be called before any other method.
+    /// Sets the queue set's current time to `now`, and records its utilization since the previous call. Call this before each use of any
+    /// other method.
     pub fn advance(&mut self, now: Duration) {
         let (now, Limits { seats, queuing, .. }) = (now.max(self.now), self.limits);
         let waiting = (self.waiting, queuing.queues * queuing.length_limit);
@@ -178,7 +180,7 @@ impl QueueSet {
             && !self.released.allows(flow.hash, 1, self.limits.released)
     }
 
-    /// Records a rejection and returns the seconds for its `Retry-After` header.
+    /// Records that the priority level rejected a request, and returns the number of seconds for the response's `Retry-After` header.
     pub fn retry_after(&mut self) -> u16 {
         self.retry_after.after_rejection(self.now)
     }

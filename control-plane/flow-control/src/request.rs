@@ -30,7 +30,8 @@ pub fn hash(value: impl Hash) -> u64 {
     SEED.hash_one(value)
 }
 
-/// Requests that share a FlowSchema and a distinguisher.
+/// A flow of API Priority and Fairness: the requests that match the same FlowSchema and have the same distinguisher, such as their user or
+/// namespace.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     pub hash: u64,
@@ -52,7 +53,7 @@ pub(crate) struct Request {
 
 const DETAILS: usize = 10;
 
-/// The details of a request that `dump_requests` shows, packed into one allocation.
+/// The details of a request that the flow control debug table `dump_requests` shows, packed into one allocation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Details {
     text: String,

@@ -122,7 +122,8 @@ impl ResourceRule {
 }
 
 impl NonResourceRule {
-    /// Returns whether the rule matches the request's verb and path. A URL matches every path below it, with or without `/*`.
+    /// Returns whether this non-resource rule of a FlowSchema matches the request's verb and path. A URL in the rule also matches every
+    /// path below it, whether or not it ends in `/*`.
     fn matches(&self, request: &RequestDigest<'_>) -> bool {
         let is_path = |url: &String| {
             let rest = request.path.strip_prefix(url.trim_end_matches(['*', '/']));

@@ -3,8 +3,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/shufflesharding`.
 
-/// Derives from `hash` a sorted hand of `hand_size` distinct queue indexes below `queues`. Validation keeps the number of possible hands
-/// within 60 bits.
+/// Chooses a flow's queues by shuffle sharding: derives `hand_size` distinct queue indexes below `queues` from the flow's `hash`, and
+/// returns them sorted. The validation of priority levels ensures that such a choice needs at most 60 bits of the hash.
 pub(crate) fn deal(mut hash: u64, queues: usize, hand_size: usize) -> Vec<usize> {
     let mut hand = Vec::new();
     for left in (1..=queues as u64).rev().take(hand_size) {

@@ -87,7 +87,7 @@ impl Default for SchemaStats {
 /// The number of requests, and of their seats, that are in one phase (waiting or executing).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// The numbers of read-only and of mutating requests.
+    /// The number of read-only requests, followed by the number of mutating requests.
     pub by_kind: [usize; 2],
     pub seats: usize,
 }
@@ -141,8 +141,8 @@ impl Default for Utilization {
 }
 
 impl Utilization {
-    /// Records the load between the times `from` and `to`: the executing requests with the limit on seats, and the waiting requests with
-    /// the capacity of the queues.
+    /// Records a priority level's utilization between the times `from` and `to`. The executing requests are measured against the level's
+    /// limit on seats, and the waiting requests against the capacity of its queues.
     pub fn observe(
         &mut self,
         (from, to): (Duration, Duration),

@@ -21,7 +21,7 @@ pub struct ObjectFilter {
 }
 
 impl ObjectFilter {
-    /// Reads `TYPE/NAME` or `TYPE`.
+    /// Parses an object filter that is written as in kubectl: `TYPE/NAME` or `TYPE`.
     pub fn parse(text: &str) -> Self {
         let (types, name) = text.split_once('/').unzip();
         Self {
@@ -56,7 +56,7 @@ pub struct Query {
     pub diff: bool,
     pub show_secrets: bool,
     pub dry_run: bool,
-    /// Whether an undo reverts every change that passes the filters, and not only the last change of each object.
+    /// Whether an undo reverts every change that matches the query's filters, and not only the last change of each object.
     pub all: bool,
     /// Whether an undo overwrites the modifications that were made to an object after the change that is undone.
     pub overwrite: bool,
@@ -154,8 +154,8 @@ pub enum Action {
     Update,
     /// The object was removed, or marked for deletion.
     Delete,
-    /// The removal of an object that was already marked for deletion: a namespace after all its objects were gone, or a claim after the
-    /// last pod that used it was gone.
+    /// The final removal of an object that was already marked for deletion. Examples are a namespace once all its objects are gone, and a
+    /// PersistentVolumeClaim once no pod uses it.
     Finalize,
 }
 
@@ -164,7 +164,7 @@ pub enum Action {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Change {
-    /// The resourceVersion of the write.
+    /// The ID of the change, which is the resourceVersion that its write produced.
     pub id: u64,
     pub time: Timestamp,
     pub action: Action,
@@ -181,7 +181,7 @@ pub struct Change {
     pub user: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonator: Option<String>,
-    /// The first word of the user agent.
+    /// The first word of the `User-Agent` header of the request that made the change.
     pub client: String,
     #[serde(rename = "sourceIP", skip_serializing_if = "Option::is_none")]
     pub source_ip: Option<IpAddr>,
@@ -283,7 +283,7 @@ pub struct Failure {
 /// is run: the request is a `dryRun`, a conflict blocks the undo, or the deletion of an object has not finished yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
-    /// The oldest of the changes that are undone.
+    /// The oldest of the recorded changes that this undo plan reverts.
     pub change: Change,
     /// The changes that the undo reverts in addition to `change`, which is the oldest one. They are in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -12,7 +12,7 @@ use auth::RequestInfo;
 use crate::api::{CHANGES, GROUP, Query};
 use crate::journal::{Entry, SECRETS};
 
-/// The maximum number of authorization decisions that one request caches.
+/// The maximum number of authorization decisions that are cached while one request to the history API is handled.
 const DECISIONS_LIMIT: usize = 4096;
 
 pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {

@@ -12,7 +12,8 @@ use crate::{Pause, diff};
 
 const DEFAULT_PAGE: usize = 100;
 const LARGEST_PAGE: usize = 2000;
-/// The limit on the size of the objects that are diffed for one page. The page ends after the diff that exceeds it.
+/// The limit on the total size of the objects that are diffed for one page of the change history. The page ends with the change whose diff
+/// exceeds the limit.
 const DIFFED_BYTES_LIMIT: u64 = 4 << 20;
 
 pub(crate) async fn list(

@@ -91,7 +91,8 @@ impl Index {
         Ok(index)
     }
 
-    /// Applies the changes up to `revision`, which the store has reached. After an error, the index must be loaded again.
+    /// Updates this index of the change journal with the store's watch events up to `revision`. The store must already have reached that
+    /// revision. After an error, the index must be loaded again.
     pub async fn follow(&mut self, revision: Revision) -> Result<(), Status> {
         while self.revision < revision {
             let batch = self.watch.next().await.map_err(from_store)?;
@@ -120,7 +121,8 @@ impl Index {
         }
     }
 
-    /// Returns the keys of the entries that exceed the size `limit` or are older than `oldest`.
+    /// Returns the store keys of the journal entries to delete: those older than `oldest`, and enough others to bring the journal's total
+    /// size down to `limit` bytes.
     pub fn keys_to_delete(&self, limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
         let oldest = oldest.map_or(i64::MIN, Timestamp::as_microsecond);
         let is_expired = |suffix: &Suffix| suffix.microsecond < oldest;
@@ -184,7 +186,8 @@ mod tests {
         )
     }
 
-    /// Returns the keys that a trim must delete, computed by a scan that decodes every journal entry.
+    /// Returns the store keys that must be deleted to trim the change journal to `limit` bytes and to entries not older than `oldest`. It
+    /// decodes every entry instead of using the index, so that tests can compare the two results.
     async fn by_scan(store: &dyn Store, limit: u64, oldest: Timestamp) -> Vec<[Bytes; 2]> {
         let all = Scan::new(store, &[]).collect(|_| true).await.unwrap();
         let mut scopes = BTreeMap::<&str, Vec<Weighed>>::new();

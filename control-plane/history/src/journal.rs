@@ -43,9 +43,9 @@ const DELETIONS_PER_TXN: usize = 64;
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Entry {
     pub change: Change,
-    /// The suffix that makes the entry's keys in the store unique.
+    /// The suffix that is appended to the store keys of this journal entry to make them unique.
     pub suffix: String,
-    /// The version in which the object was stored.
+    /// The API version in which the changed object was stored.
     pub api_version: String,
     pub is_custom: bool,
     /// The UID of the object's namespace, which distinguishes it from earlier namespaces with the same name.
@@ -61,7 +61,8 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Generates a unique key suffix that sorts by time, which keeps new entries together in the store's files.
+    /// Generates a unique suffix for the store keys of a new journal entry. Suffixes sort by time, which keeps new entries together in the
+    /// store's files.
     pub fn new_suffix(now: Timestamp) -> String {
         suffix(now.as_microsecond(), rand::random())
     }
@@ -105,7 +106,7 @@ pub(crate) fn states_key(is_secret: bool, suffix: &str) -> Bytes {
     }
 }
 
-/// The keys of all entries.
+/// Returns the range of store keys that holds all entries of the change journal.
 pub(crate) fn all_entries() -> KeyRange {
     KeyRange::prefix([PREFIX, CHANGES].concat().as_bytes())
 }
@@ -227,7 +228,7 @@ impl<'a> Scan<'a> {
         Ok(Some(entries.collect()))
     }
 
-    /// The entries that pass `test`, the oldest first.
+    /// Reads the rest of this scan of the change journal, and returns the entries for which `test` is true, the oldest first.
     pub async fn collect(mut self, test: impl Fn(&Entry) -> bool) -> Result<Vec<Entry>, Status> {
         let mut found = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -237,7 +238,7 @@ impl<'a> Scan<'a> {
         Ok(found)
     }
 
-    /// Deletes the entries that pass `test`, and returns their number.
+    /// Reads the rest of this scan of the change journal, deletes the entries for which `test` is true, and returns their number.
     pub async fn delete(mut self, test: impl Fn(&Entry) -> bool) -> Result<usize, Status> {
         let mut count = 0;
         while let Some(mut page) = self.next_page().await? {

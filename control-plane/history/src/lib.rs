@@ -43,7 +43,7 @@ pub use journal::PREFIX;
 /// The limits on the size of the change journal and on the age of its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum age of an entry. Zero turns the journal off.
+    /// The maximum age of an entry in the change journal. Zero turns the journal off.
     pub age: Duration,
     pub bytes: u64,
 }
@@ -63,7 +63,7 @@ pub enum Pause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
     Enough,
-    /// Space is low, so the journal stops growing. The next compaction may free enough.
+    /// The store is low on space, so the change journal stops growing. The store's next compaction may free enough.
     Scarce,
     /// The store's free space is almost exhausted, so entries are deleted from the change journal to free space.
     Critical,

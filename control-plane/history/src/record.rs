@@ -22,7 +22,8 @@ pub(crate) const TOKEN_ACCOUNT: &[&str] = &[
     "annotations",
     "kubernetes.io/service-account.uid",
 ];
-/// The annotations of leader-election locks that predate Leases, which client-go and Patroni renew in ConfigMaps and Endpoints.
+/// The annotations that client-go and Patroni update to renew a leader-election lock in a ConfigMap or an Endpoints object. Such locks
+/// predate Leases.
 const LOCK_ANNOTATIONS: [&str; 3] = [
     "control-plane.alpha.kubernetes.io/leader",
     "renewTime",
@@ -261,7 +262,7 @@ mod tests {
     const RENEWED: Option<&str> =
         Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"2"}}}"#);
 
-    /// A user's name, and whether the request came over the network.
+    /// The author of a write in these tests: a user name, and whether the request came over the network.
     type Author = (&'static str, bool);
     const PERSON: Author = ("jane", true);
     const OPERATOR: Author = ("system:serviceaccount:shop:operator", true);

@@ -16,7 +16,8 @@ pub(crate) struct Selection<'a> {
     types: Vec<Vec<Type>>,
     /// The requested namespace. Empty means all namespaces and the cluster scope.
     namespace: &'a str,
-    /// The UID of the namespace that currently has the requested name. Entries of earlier namespaces with that name are left out.
+    /// The current UID of the namespace that the history request names. Journal entries from earlier namespaces with that name are left
+    /// out.
     namespace_uid: Option<String>,
 }
 

@@ -19,7 +19,7 @@ pub(crate) const EDITABLE_METADATA: [&str; 4] =
 
 pub(crate) struct States {
     pub before: Value,
-    /// The object after the change, or null after a deletion.
+    /// The object as it was after a recorded change, or null if the change was a deletion.
     pub after: Value,
 }
 

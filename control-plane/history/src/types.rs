@@ -8,7 +8,7 @@ use api_machinery::Kind;
 
 use crate::journal::Entry;
 
-/// A resource type: one item of a list such as `deploy,ing`.
+/// What a resource type name on a command line resolves to, such as `deploy` or `ing` in the list `deploy,ing`.
 pub(crate) enum Type {
     /// The served kinds that the name refers to: a single kind, or all kinds of a category.
     Served(Vec<Arc<Kind>>),

@@ -35,7 +35,7 @@ use targets::{Cause, Goal, Target};
 const CONCURRENT: usize = 16;
 /// The number of times that an undo retries its write to one object after a conflict with a controller's write.
 const CONFLICT_RETRIES: usize = 5;
-/// The time without any further deletion by the garbage collector after which a cascading deletion counts as finished.
+/// A cascading deletion counts as finished once the garbage collector has deleted nothing more for this long.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
 /// The part of an error message that identifies a rejection by a ResourceQuota. As in Kubernetes, admission errors have no specific
 /// `reason`, so this text and `MISSING_ACCOUNT` are searched for in the message.
@@ -220,8 +220,9 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// Returns whether the conflicts in `steps` block the whole undo. A partial undo skips conflicting objects instead. If a skipped
-    /// object is an owner or a namespace, the objects that were deleted with it are skipped too.
+    /// Returns whether the conflicts in `steps` block the whole undo. If the user asked for a partial undo, the conflicting objects are
+    /// left out instead. If such an object is an owner or a namespace, the steps of the objects that were deleted with it are marked as
+    /// conflicts too, so that they are left out as well.
     fn resolve_conflicts(&self, steps: &mut [Step]) -> bool {
         if self.caller.query.partial {
             self.leave_out_mixed_namespaces(steps);
@@ -277,8 +278,8 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// Runs the steps stage by stage. A stage runs only if the earlier ones succeeded, because a StatefulSet without its claims would get
-    /// empty ones.
+    /// Runs the steps of an undo stage by stage. A stage runs only if the earlier ones succeeded. For example, a StatefulSet that was
+    /// restored without its PersistentVolumeClaims would get new, empty ones.
     async fn apply(&self, steps: &mut [Step]) {
         let mut rest = steps.iter_mut();
         for stage in &self.stages {
@@ -302,7 +303,7 @@ impl<'a> Undo<'a> {
         concurrently(links).await;
     }
 
-    /// Runs one step and records its outcome. Returns whether later stages may run.
+    /// Runs one step of an undo, and records the outcome in `step`. Returns whether the later stages of the undo may run.
     async fn apply_step(&self, target: &Target, step: &mut Step) -> bool {
         let mut outcome = self.write(target).await;
         for _ in 0..CONFLICT_RETRIES {

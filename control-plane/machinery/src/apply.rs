@@ -57,7 +57,8 @@ pub trait ObjectType: Copy {
     /// Normalizes an object into the form in which it would be stored. Returns `false` if it does not fit the type.
     fn complete(self, object: &mut Value) -> bool;
 
-    /// Returns the empty object that a newly created object is compared with. No field manager owns the empty object's fields.
+    /// Returns an empty object of this type. To find the fields that a create sets, the new object is compared with it. No field manager
+    /// owns the empty object's fields.
     fn empty(self) -> Value;
 }
 
@@ -120,13 +121,14 @@ pub enum ApplyError {
     /// The request is invalid (400 BadRequest).
     #[error("{0}")]
     BadRequest(String),
-    /// An error that upstream does not classify (500).
+    /// A server-side apply failed with an error for which upstream has no specific status, so it is reported as 500 Internal Server Error.
     #[error("{0}")]
     Internal(String),
 }
 
 impl Conflict {
-    /// Returns the message for this conflict's entry in the `causes` of a Status. That entry's field is `path`.
+    /// Returns the `message` of the cause that reports this server-side apply conflict in a Status. The `field` of that cause is the
+    /// conflict's `path`.
     pub fn cause(&self) -> String {
         format!("conflict with {}", self.manager)
     }

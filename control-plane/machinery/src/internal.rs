@@ -162,7 +162,8 @@ impl Field {
         }
     }
 
-    /// Returns whether the JSON type of a union value matches this field's Go type.
+    /// Returns whether `value` has the JSON type (array, object or other) that this field's Go type needs. It selects the field that holds
+    /// the value in a Go struct that represents a union of several types.
     fn fits(&self, value: &Value) -> bool {
         match self.go_type.trim_start_matches('*') {
             list if list.starts_with("[]") => value.is_array(),

@@ -30,11 +30,12 @@ impl IntOrString {
         }
     }
 
-    /// Returns the integer, or the percentage of `total`, rounded up or down.
+    /// Resolves this value to a number. An integer is returned as it is. A percentage is applied to `total`, and rounded up if `round_up`
+    /// is set and down otherwise.
     ///
     /// # Errors
     ///
-    /// Fails if the string is not a percentage.
+    /// Fails if the value is a string that is not a percentage.
     pub fn scaled(&self, total: i32, round_up: bool) -> Result<i32, IntOrStringError> {
         let text = match self {
             IntOrString::Int(value) => return Ok(*value),

@@ -46,7 +46,8 @@ pub struct Kind {
     pub hash_version: Option<Text>,
     pub verbs: Verbs,
     pub subresources: Vec<Subresource>,
-    /// Key prefix without a slash at its end (`/registry/pods`); `None` for kinds that are not stored.
+    /// The prefix of the store keys of this kind's objects, without a trailing slash, such as `/registry/pods`. It is `None` for kinds that
+    /// are not stored.
     pub storage_prefix: Option<Text>,
     /// Whether `metadata.generation` counts changes to the desired state.
     pub generation: bool,
@@ -65,7 +66,8 @@ pub struct Kind {
 pub struct Subresource {
     pub name: Text,
     pub verbs: Verbs,
-    /// Group of the body's kind where it differs from the parent's (`autoscaling` for `scale`).
+    /// The API group of the subresource's request and response body, if it differs from that of the parent resource. For `scale`, it is
+    /// `autoscaling`.
     pub group: Option<Text>,
     pub version: Option<Text>,
     /// The kind of the subresource's request and response body.
@@ -75,7 +77,7 @@ pub struct Subresource {
 /// A field by which lists and watches may be filtered.
 #[derive(Debug, Clone)]
 pub struct SelectableField {
-    /// The name in the field selector.
+    /// The name by which a field selector refers to this field.
     pub label: Text,
     /// The dotted paths of the field in the stored form. The first that is set and not empty is used.
     pub paths: Vec<Text>,

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-/// The map size up to which comparing every key is cheaper than hashing one.
+/// The number of entries up to which a linear search of a JSON map is cheaper than a hash lookup.
 const FEW: usize = 16;
 
 /// Returns the map's member called `name`.

@@ -13,13 +13,13 @@ use crate::error::{Error, Outcome};
 /// A controller's decision whether to keep, adopt, release or ignore one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
-    /// The object already belongs to the owner.
+    /// The object already belongs to the owner that is being reconciled and still matches its selector, so the owner keeps it.
     Owned,
     /// The object has no controller and matches the selector, so the owner adopts it.
     Adopt,
     /// The object belongs to the owner but no longer matches the selector, so it is released.
     Release,
-    /// The object does not concern this owner.
+    /// The owner that is being reconciled neither keeps, adopts nor releases the object, for example because another controller owns it.
     Ignore,
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The number of keys with a backoff at which the idle keys are forgotten. A key is idle if its backoff ended more than twice the longest
-/// delay ago.
+/// Once this many keys have a backoff, the idle ones are forgotten. A key is idle if its backoff ended more than twice the longest delay
+/// ago.
 const KEYS_LIMIT: usize = 10_000;
 
 /// Exponential backoff per key.
@@ -27,8 +27,8 @@ impl<K: Eq + Hash> Backoff<K> {
         }
     }
 
-    /// Returns how long the key must still wait, or `None` if it may be processed now. Returning `None` also starts the key's next, longer
-    /// backoff.
+    /// Returns the remaining backoff delay of `key`, or `None` if the key may be processed now. A call that returns `None` also starts the
+    /// key's next, longer backoff.
     pub(crate) fn next(&self, key: K) -> Option<Duration> {
         let now = Instant::now();
         let mut keys = self.keys.lock();

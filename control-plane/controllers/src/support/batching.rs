@@ -62,7 +62,7 @@ pub(crate) struct Batcher {
     queue: Queue,
     churn: Arc<Churn>,
     period: Duration,
-    /// The time at which each key's postponed status write is due.
+    /// The time at which a postponed status write is due, by the key of the object whose status is written.
     postponed: Arc<Mutex<HashMap<ObjectKey, Instant>>>,
 }
 

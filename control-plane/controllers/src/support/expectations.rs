@@ -11,7 +11,7 @@ use api_client::ObjectKey;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The time after which unobserved expectations expire and no longer block a key.
+/// The time after which a controller stops waiting for its informer to show the creations and deletions that it made for an owner.
 const EXPIRY: Duration = Duration::from_secs(300);
 
 struct Expected {
@@ -35,21 +35,22 @@ impl Expectations {
         self.change(key, |expected| expected.deletions.extend(uids));
     }
 
-    /// Records that an expected creation was observed, or will never be.
+    /// Lowers by one the number of creations that the owner `key` waits for, because the informer has shown one of them or never will.
     pub(crate) fn creation_observed(&self, key: &ObjectKey) {
         if let Some(expected) = self.0.lock().get_mut(key) {
             expected.creations = expected.creations.saturating_sub(1);
         }
     }
 
-    /// Records that an expected deletion was observed, or will never be.
+    /// Stops the owner `key` from waiting for the deletion of the object `uid`, because the informer has shown that deletion or never will.
     pub(crate) fn deletion_observed(&self, key: &ObjectKey, uid: &str) {
         if let Some(expected) = self.0.lock().get_mut(key) {
             expected.deletions.remove(uid);
         }
     }
 
-    /// Returns whether the key's expectations are satisfied, so that the informer shows all creations and deletions that were made for it.
+    /// Returns whether the informer has shown all creations and deletions that the controller made for the owner `key`, or the wait for
+    /// them has expired.
     pub(crate) fn satisfied(&self, key: &ObjectKey) -> bool {
         self.0.lock().get(key).is_none_or(|expected| {
             (expected.creations == 0 && expected.deletions.is_empty())

@@ -24,7 +24,7 @@ pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
 /// The maximum number of characters of the owner's name that are used as the prefix of a ControllerRevision's name.
 const NAME_PREFIX_LIMIT: usize = 223;
 
-/// The naming scheme of a kind's revisions: the hash function, and the label that holds the hash.
+/// How a workload kind names its ControllerRevisions: the function that hashes a pod template, and the label that holds the hash.
 pub(crate) struct Naming {
     label: &'static str,
     hash: fn(&PodTemplateSpec, &Value, Option<i32>) -> String,

@@ -12,7 +12,7 @@ use crate::support::join_all_fairly;
 
 /// The maximum number of pods that are created or deleted in one reconciliation of one owner.
 pub(crate) const BURST_REPLICAS: usize = 500;
-/// Size of the first batch of creations; it doubles with each batch that succeeds.
+/// The number of pods that a controller creates in its first batch. The batch size doubles after each batch that succeeds.
 const FIRST_BATCH: usize = 1;
 
 /// Creates and deletes pods with the identity of one controller.
@@ -93,7 +93,7 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
     })
 }
 
-/// The maximum number of concurrent creations for one owner.
+/// The maximum number of pods that a controller creates concurrently for one owner.
 const BATCH_LIMIT: usize = 32;
 
 /// Calls `create` `count` times, in batches that double in size as long as all calls succeed. A mistake thus shows after one attempt, and

@@ -59,7 +59,7 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
-/// A pod's condition `Ready`.
+/// The state of a pod's `Ready` condition: whether it is true, and when it last changed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Readiness {
     pub is_ready: bool,

@@ -29,7 +29,8 @@ fn orphan_namespace<K: Kind>(object: &K) -> Vec<String> {
     }
 }
 
-/// An object's pods (or other dependents), and those without a controller that it might adopt.
+/// Returns the pods or other dependents that `owner` owns, and the orphans that it may adopt because they match `selector` and have no
+/// controller.
 pub(crate) fn owned_and_orphans<O: Kind, K: Kind>(
     dependents: &Informer<K>,
     owner: &O,
@@ -64,8 +65,9 @@ pub(crate) struct Selectors<O> {
 }
 
 impl<O: Kind> Selectors<O> {
-    /// Builds the index and keeps it current. Call it before registering the handlers that queue the owners. An owner is then indexed
-    /// before its first reconciliation reads what it selects, and no change is lost between the two.
+    /// Builds an index that finds owners of kind `O` by their label selectors, and keeps it current. Call this before registering the event
+    /// handlers that queue the owners. Each owner is then indexed before its first reconciliation reads the objects that it selects, so no
+    /// change to those objects is missed.
     pub(crate) fn new(context: &Context, selector: fn(&O) -> Outcome<Selector>) -> Self {
         let (owners, index) = (
             context.informer::<O>(),

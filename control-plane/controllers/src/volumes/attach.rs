@@ -77,7 +77,7 @@ struct AttachDetach {
     memories: Mutex<HashMap<String, ReconcilerState>>,
     /// The last state of deleted nodes, kept as long as volumes are attached to them.
     gone: Arc<Mutex<HashMap<String, Arc<Node>>>>,
-    /// Whether the informer shows all attachments that the previous leader created.
+    /// Whether the informer has caught up with all VolumeAttachments that were created while the previous leader ran this controller.
     is_informed: AtomicBool,
 }
 
@@ -196,7 +196,7 @@ impl AttachDetach {
         outcome
     }
 
-    /// Asks the volume's driver to attach it to `node`.
+    /// Creates the VolumeAttachment `name`, which asks the CSI driver of the `needed` volume to attach it to `node`.
     async fn request(&self, node: &str, name: &str, needed: &DesiredVolume) -> Outcome {
         let volume = &needed.volume;
         if volume.is_exclusive {
@@ -238,7 +238,8 @@ impl AttachDetach {
         }
     }
 
-    /// Waits for the informer to catch up, because a new leader's informer may lack the last attachments of the previous leader.
+    /// Fails with a not-ready error until the informer shows all VolumeAttachments that the API lists. A new leader's informer may lack the
+    /// last ones that the previous leader created.
     async fn wait_for_informer(&self) -> Outcome {
         if self.is_informed.load(Ordering::Relaxed) {
             return Ok(());

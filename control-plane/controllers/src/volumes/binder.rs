@@ -34,7 +34,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, node_name};
 
-/// The source component of the binder's events.
+/// The `source.component` of the Events that the PersistentVolume binder records.
 const SOURCE: &str = "persistentvolume-controller";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

@@ -123,7 +123,8 @@ impl EphemeralVolumes {
     }
 }
 
-/// Returns whether the change shows a new pod with ephemeral volumes. After a broken watch, a pod that was replaced appears as an update.
+/// Returns whether an informer event reports a new pod that has generic ephemeral volumes. An update counts if the pod's UID changed,
+/// because after a broken watch the informer reports a replaced pod as an update.
 fn is_new_user(change: &Change<Pod>) -> bool {
     let Change::Applied { old, new } = change else {
         return false;

@@ -16,7 +16,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
 
-/// The source component of the expander's events.
+/// The `source.component` of the Events that the volume expansion controller records.
 const SOURCE: &str = "volume_expand";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

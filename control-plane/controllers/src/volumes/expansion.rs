@@ -22,9 +22,10 @@ const CONDITIONS: [&str; 4] = [
 /// The stage of a volume's expansion.
 #[derive(Clone, Debug)]
 pub(crate) enum Stage {
-    /// The file system will be expanded when the volume is next mounted.
+    /// The rest of the volume's expansion is left to the node, which expands the file system when it next mounts the volume.
     LeftToNode,
-    /// The requested size is infeasible. The user may request less, as long as that is more than the claim's current size.
+    /// The volume cannot be expanded to the requested size. The user may request less, as long as that is more than the claim's current
+    /// size.
     Infeasible(String),
     Done,
 }

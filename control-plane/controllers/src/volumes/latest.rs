@@ -49,7 +49,8 @@ impl<K: Kind> AssumeCache<K> {
         }
     }
 
-    /// Returns the latest versions of the objects that the informer's index lists under `value`. They may no longer match that value.
+    /// Returns the objects that the informer's `index` lists under `value`, each in its latest known version. If this controller has just
+    /// written an object, that version may no longer match `value`.
     pub(crate) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
         let shown = self.informer.by_index(index, value).into_iter();
         shown

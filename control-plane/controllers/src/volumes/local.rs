@@ -39,7 +39,7 @@ pub(crate) use capacity::start as start_capacity;
 const TO_PROVISION: &str = "local volumes to make by node";
 /// The name of the index of local volumes that are to be deleted, by their node.
 const TO_DELETE: &str = "local volumes to delete by node";
-/// The initial and the maximum backoff for a claim that no node could serve.
+/// The initial and the maximum retry delay for a PersistentVolumeClaim for which no node could provide a local volume.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 
 /// Starts the local volume provisioner. Its queue holds the keys of claims and, without a namespace, of volumes.

@@ -25,7 +25,8 @@ fn is_unsettled(object: &impl Meta, finalizer: &str) -> bool {
     object.is_deleting() == object.has_finalizer(finalizer)
 }
 
-/// Returns the informer of the protected objects, and queues each object that changes while its finalizer needs to be added or removed.
+/// Returns the informer for kind `K`, whose objects `finalizer` protects from deletion while they are in use. Also registers a handler that
+/// queues a changed object if that finalizer must be added to it or may have to be removed.
 fn watch<K: Kind>(context: &Context, queue: &Queue, finalizer: &'static str) -> Informer<K> {
     let informer = context.informer::<K>();
     let queue = queue.clone();

@@ -15,7 +15,7 @@ use crate::support::Meta;
 /// claim and volume.
 pub(crate) const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
-/// Whether the provisioner of that name is to make a volume for the claim now.
+/// Returns whether `provisioner` must provision a volume for the claim now.
 pub(crate) fn wants_volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,

@@ -189,8 +189,8 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
     cluster.stop().await;
 }
 
-/// Tests that a claim whose provisioning fails keeps its selected node. The scheduler is not involved with a pod that already has a node,
-/// so nothing would select another node.
+/// Tests that a claim keeps its selected node when provisioning fails, if its pod is already scheduled to that node. The scheduler never
+/// sees such a pod, so it would not select another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
     let cluster = Cluster::start().await;

@@ -47,7 +47,7 @@ impl Faulty {
         })
     }
 
-    /// Runs the controller until the result is dropped.
+    /// Runs the controller with the given name until the returned guard is dropped.
     pub fn run(self: &Arc<Self>, controller: &str) -> DropGuard {
         let options = Options {
             controllers: controller.parse().expect("a controller"),

@@ -235,7 +235,7 @@ impl Cluster {
             .expect("deleted");
     }
 
-    /// The store's revision.
+    /// Returns the current revision of the test cluster's store, as the `resourceVersion` of a list.
     pub async fn revision(&self) -> String {
         let path = "/api/v1/namespaces".to_owned();
         let body = self

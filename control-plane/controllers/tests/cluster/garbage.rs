@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
     ConfigMap,
-    /// A cluster-scoped kind whose names may contain any character.
+    /// The test's example of a cluster-scoped kind whose names may contain any character.
     ClusterRole,
     Widget,
 }
@@ -51,7 +51,7 @@ impl Object {
     }
 }
 
-/// One random sequence of operations, in two namespaces and an API group of its own.
+/// One run of the randomized garbage collector test: a random sequence of operations, which has two namespaces and an API group to itself.
 struct History<'a> {
     cluster: &'a Cluster,
     seed: u64,
@@ -59,7 +59,7 @@ struct History<'a> {
     /// The test's model of the cluster: the objects that must exist once the garbage collector has done its work.
     objects: Vec<Object>,
     created: usize,
-    /// The version in which Widgets are served.
+    /// The API version in which the test's custom resource, Widget, is currently served.
     version: &'static str,
 }
 

@@ -23,9 +23,9 @@ enum Link<'a> {
     Namespace(&'a str),
     /// The object was an instance of the CRD with this plural and group.
     Crd((&'a str, &'a str)),
-    /// The object was owned by the object with this UID.
+    /// The object was deleted in a cascade because its owner was. Holds the UID of that owner.
     Owner(&'a str),
-    /// The link from an Endpoints object to its Service, as the Service's namespace and name.
+    /// The object is an Endpoints object that was deleted because its Service was. Holds the namespace and name of that Service.
     Service(&'a str, &'a str),
 }
 

@@ -15,11 +15,11 @@ const REACTION: SignedDuration = SignedDuration::from_mins(1);
 /// undoing it would delete the object.
 #[derive(Default)]
 pub(super) struct Candidates<'a> {
-    /// The last deletion of an object of this name.
+    /// The journal entry for the most recent deletion of an object with the name that the user asked to undo.
     pub deletion: Option<&'a Entry>,
-    /// The object's last update, if it is later than the object's last deletion.
+    /// The journal entry for the most recent update of the object that the user asked to undo, unless the object was deleted after it.
     pub update: Option<&'a Entry>,
-    /// Whether the object of `deletion` has already been restored by an earlier undo.
+    /// Whether an earlier undo has already restored the object whose deletion the field `deletion` records.
     pub is_restored: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
     found
 }
 
-/// The journal's changes that an undo of a time period selects.
+/// The changes in the journal that are selected when a user asks to undo a period of time.
 pub(super) struct Period<'a> {
     pub changes: Vec<&'a Entry>,
     /// The changes that were made after an earlier undo of the same period. They may be a user's own repairs, so running the undo command

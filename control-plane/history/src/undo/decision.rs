@@ -104,8 +104,9 @@ impl Decision {
         }
     }
 
-    /// Checks that the caller may make the request that this decision needs, so that the plan shows a missing permission before anything is
-    /// written. Returns the decision unchanged if so, and otherwise a conflict or a skip. The request is authorized again when it is sent.
+    /// Checks that the caller is authorized for the API request that would carry out this step of an undo, so that the undo's plan shows a
+    /// missing permission before anything is written. Returns this decision unchanged if the caller is authorized, and otherwise a conflict
+    /// or a skip. The request is authorized again when it is sent.
     pub async fn authorized(self, caller: &Caller<'_>, entry: &Entry) -> Self {
         let Some((_, verb, name)) = self.request(entry) else {
             return self;

@@ -19,16 +19,17 @@ pub(super) const ACCOUNTS: (&str, &str) = ("", "serviceaccounts");
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Container,
-    /// ServiceAccounts, Roles and ClusterRoles, which tokens and role bindings refer to.
+    /// The stage of an undo that restores ServiceAccounts, Roles and ClusterRoles. It comes before the tokens and role bindings that refer
+    /// to them.
     Identity,
     /// The stage of an undo that restores the objects that pods need in order to run, and the objects that impose restrictions on pods.
     Configuration,
-    /// ResourceQuotas. They are restored after the objects of the earlier stages, so that a namespace that was over its quota gets its
-    /// Secrets and claims back.
+    /// The stage of an undo that restores ResourceQuotas. It comes after the stage for Secrets and PersistentVolumeClaims, so that a
+    /// namespace that was over its quota still gets them back.
     Quota,
     Workload,
-    /// The stage that restores Endpoints and all remaining kinds. It comes after the workloads, because a workload may run the webhook that
-    /// these kinds need.
+    /// The stage of an undo that restores Endpoints and all kinds that no earlier stage covers. It comes after the workloads, because a
+    /// workload may run an admission webhook that these kinds need.
     Rest,
 }
 
@@ -103,8 +104,8 @@ pub(super) fn pod(mut decision: Decision) -> Decision {
     Decision::write(Effect::Restore, decision.body).noted("it starts again, with a new UID")
 }
 
-/// Removes the selector terms that came from a pod's `matchLabelKeys`. Creation merges those keys into the selectors again, and rejects
-/// duplicates.
+/// Removes the label selector expressions that the API server derived from a pod's `matchLabelKeys`. Creating the pod again would add those
+/// expressions a second time, and the duplicates would be rejected.
 fn remove_merged_label_keys(value: &mut Value) {
     let keys = value.list(&["matchLabelKeys"]).to_vec();
     if let Some(Value::Array(expressions)) = value.pointer_mut("/labelSelector/matchExpressions") {

@@ -82,7 +82,8 @@ impl<'a> Objects<'a> {
             .is_some()
     }
 
-    /// The UID of the object that an owner reference names, unless it is gone or being deleted.
+    /// Returns the UID of the existing object that has the kind and name in an owner reference. Returns `None` if there is no such object,
+    /// or if it is being deleted.
     pub async fn owner_uid(
         &self,
         reference: &Value,

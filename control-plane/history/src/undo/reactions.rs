@@ -66,8 +66,8 @@ pub(super) async fn uninstallation<'a>(
     Ok(writes)
 }
 
-/// Returns the journal entries that a manual `helm uninstall` of `release` wrote. Such an uninstall is needed for a release that has data,
-/// because the deletion of its HelmChart waits for it. `entries` must be sorted.
+/// Returns the journal entries that a manual `helm uninstall` of `release` wrote. A Helm release that has data must be uninstalled by hand,
+/// and the deletion of its HelmChart waits until it is. `entries` must be sorted.
 async fn uninstalled_by_hand<'a>(
     host: &dyn Host,
     namespace: &str,
@@ -109,8 +109,8 @@ async fn uninstalled_by_hand<'a>(
     Ok(writes)
 }
 
-/// Returns the updates with which Helm marked a release's record as uninstalled before the `deletion` of that record. `related` must be
-/// sorted.
+/// Returns the journal entries of the updates with which Helm marked a release as uninstalled in its release record, just before it deleted
+/// that record. `deletion` is the entry of that deletion. `related` must be sorted.
 pub(super) async fn uninstall_marks<'a>(
     host: &dyn Host,
     deletion: &Entry,
@@ -242,8 +242,8 @@ impl<'a> ScaleDown<'a> {
     }
 }
 
-/// Returns the UIDs of the objects that own a PersistentVolumeClaim, directly or through a StatefulSet. Such an owner may have adopted a
-/// claim that is older than the owner itself.
+/// Returns the UIDs of the objects that own a PersistentVolumeClaim, directly or through a StatefulSet. Deleting such an owner also deletes
+/// the claim, which may be older than the owner if it was adopted.
 pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
     let owners_of = |object: &Value| {
         let references = object.owner_references().iter();

@@ -29,7 +29,8 @@ const KEPT: [&[&str]; 7] = [
 ];
 
 impl Undo<'_> {
-    /// Decides how to undo the deletion of the target. `current` is the object that has its name now, if any.
+    /// Decides how to undo the deletion of the object that `target` describes. `current` is the object that now exists under the same name,
+    /// if there is one.
     pub(super) async fn decide_deletion(
         &self,
         target: &Target,
@@ -184,9 +185,9 @@ impl Undo<'_> {
         (!comes_back).then(|| format!("its CRD is gone; first run `xebec undo crd/{crd}`"))
     }
 
-    /// Returns those owner references of `object` whose owners exist. If this undo restores an owner by overwriting another object of the
-    /// same name, the reference gets that object's UID. The other references are left out, because the garbage collector would delete an
-    /// object that names a missing owner.
+    /// Returns the owner references of `object` that point to existing owners. If this undo restores an owner by overwriting another object
+    /// of the same name, the reference gets that object's UID. References to missing owners are left out, because the garbage collector
+    /// would otherwise delete `object`.
     async fn living_owners(&self, object: &Value) -> Result<Vec<Value>, Status> {
         let mut living = Vec::new();
         for reference in object.owner_references() {
@@ -261,8 +262,8 @@ impl Undo<'_> {
         })
     }
 
-    /// Adapts the restore of a token Secret to its current ServiceAccount. The token controller deletes the Secret if that account is
-    /// missing or has another UID.
+    /// Adjusts an undo's `decision` to restore a ServiceAccount token Secret, so that it fits the ServiceAccount that exists now. The token
+    /// controller would delete the Secret if that account were missing or had a UID other than the one in the Secret.
     async fn restore_secret(&self, mut decision: Decision) -> Result<Decision, Status> {
         let secret = &decision.body;
         let Some(earlier) = kinds::token_account(secret) else {
@@ -351,7 +352,7 @@ fn is_cleared_by_undo(rejection: &Status) -> bool {
             .any(|text| rejection.message.contains(text))
 }
 
-/// Sets or removes a field.
+/// Sets the field at `path` in `object` to `value`, or removes the field if `value` is `None`.
 pub(super) fn put(object: &mut Value, path: &[&str], value: Option<Value>) {
     match value {
         Some(value) => object.set(path, value),
@@ -372,8 +373,8 @@ fn waiting(object: &Value) -> Decision {
     Decision::new(Effect::Wait, note)
 }
 
-/// Returns the decision that adds to `object` the references in `owners` that it lacks. A controller reference is skipped if a controller
-/// has already adopted the object.
+/// Returns an undo's decision to add the owner references in `owners` to `object`, where it lacks them. A controller reference is skipped
+/// if a controller has already adopted the object.
 fn link(mut object: Value, mut owners: Vec<Value>) -> Decision {
     let present = object.owner_references();
     let clashes = |one: &Value, other: &Value| {

@@ -27,7 +27,7 @@ pub(super) enum Goal {
     Keep,
 }
 
-/// The journal change that the undo reverses and that is the reason why an object is affected, given by its id and its time.
+/// The ID and time of the recorded change whose reversal makes an undo act on an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cause {
     pub id: u64,
@@ -44,14 +44,17 @@ impl Cause {
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub goal: Goal,
-    /// The journal entry that the undo reverses. Depending on the goal, it is the object's creation, its newest update or its deletion.
+    /// The journal entry that the undo reverses for this object. It records a creation if the undo deletes the object, the newest update if
+    /// the undo reverts updates, and a deletion if the undo restores the object.
     pub entry: Entry,
     /// The updates to revert, the newest first.
     pub updates: Vec<Entry>,
     pub cause: Cause,
-    /// Whether the object was changed directly, and not deleted along with another object.
+    /// Whether the change to undo was made to this object directly. It is false if the object was deleted in a cascade, along with another
+    /// object.
     pub is_root: bool,
-    /// The ID and the action of the object's newest change that came after `entry` and is not reverted by this undo, if there is one.
+    /// The ID and action of the newest change that was made to the object after the change in `entry`. Changes that this undo reverts do
+    /// not count. It is `None` if there is no such change.
     pub later: Option<(u64, Action)>,
 }
 

@@ -57,8 +57,8 @@ pub(super) fn compare(node: impl TypeRef, old: &Value, new: &Value) -> Result<Co
     })
 }
 
-/// The difference at one location in an object and below it. The parent records it under the location's path element, so that no full path
-/// is built.
+/// The fields that were removed, modified or added at one path of an object and below it. The parent `Diff` stores this one under the last
+/// element of that path, so that no full path has to be built.
 #[derive(Default)]
 struct Diff {
     removed: Entry,
@@ -66,7 +66,7 @@ struct Diff {
     added: Entry,
 }
 
-/// The differences at the entries of a map or the items of a list.
+/// The fields that were removed, modified or added within one map or list, grouped by the map entry or list item that they belong to.
 #[derive(Default)]
 struct ChildDiffs {
     removed: Vec<(PathElement, Entry)>,
@@ -226,7 +226,7 @@ fn name(node: impl TypeRef, index: usize, item: &Value) -> Result<PathElement, S
         .map_err(|error| format!(": element {index}: {error}"))
 }
 
-/// Prefixes an error message with the path element below which it occurred.
+/// Prefixes an error message with `element`, the field or list item inside which the error occurred.
 fn within(element: &PathElement, error: &str) -> String {
     shown(format_args!("{element}{error}"), MAX_SHOWN_BYTES)
 }

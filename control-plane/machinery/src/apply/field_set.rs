@@ -192,8 +192,8 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// Returns a copy of the set to which the parents of its fields are added, for those parents that are declared fields of a struct.
-    /// `node` is the type that the set's paths start from.
+    /// Returns a copy of this field set that also contains the parents of its fields. A parent is added only if the schema declares it as a
+    /// field of a struct. `node` is the schema type that the set's paths start from.
     pub(super) fn with_named_fields(&self, node: impl TypeRef) -> FieldSet {
         let entries = self.0.iter().map(|(element, ours)| {
             let named = matches!(element, PathElement::Field(name) if node.declares(name));

@@ -19,7 +19,7 @@ pub(super) const UPDATE: &str = "Update";
 pub(super) struct Manager {
     pub(super) name: String,
     pub(super) applies: bool,
-    /// The API version in which the manager updated the object. It is empty for appliers.
+    /// The API version in which the field manager updated the object. It is empty for a manager that uses server-side apply.
     pub(super) api_version: String,
     pub(super) subresource: String,
 }

@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::path::{PathElement, Scalar};
 use crate::schema::{DefinitionForm, Field, ListId, ListType, MapType, Schema, Type, TypeId};
 
-/// The type at one location in an object. This is all that server-side apply needs to know about an object's type.
+/// The schema type of a value within an API object, such as a field or a list item. Server-side apply learns everything that it needs about
+/// a schema through this trait.
 pub trait TypeRef: Copy {
     /// Returns how values of this type are structured for merging. `value` is consulted only where the type does not determine the
     /// structure, as for a free-form field.

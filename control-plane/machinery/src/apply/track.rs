@@ -83,7 +83,8 @@ fn after_create(
     (!owned.fields.is_empty()).then(|| Value::Array(vec![managed::entry(&manager, &owned)]))
 }
 
-/// Returns the changes that a write made to the fields that it can own.
+/// Returns the fields that a write added, removed or modified, except those that its field manager can never own. Returns `None` if `old`
+/// and `new` cannot be compared.
 pub(super) fn changed_fields(
     writer: &FieldManager<'_, impl ObjectType>,
     old: &Value,

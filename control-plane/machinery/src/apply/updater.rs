@@ -41,7 +41,7 @@ struct Version<'v, P> {
 }
 
 impl<P: TypeRef> Version<'_, P> {
-    /// Returns the set of an object's fields, including the structs that contain them.
+    /// Returns the set of the fields of `object`. It has the leaf fields, and also the declared struct fields in which they are nested.
     fn fields(self, object: &Value) -> FieldSet {
         fields_of(self.root, object).with_named_fields(self.root)
     }
@@ -217,8 +217,8 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok(requested)
     }
 
-    /// Returns the object without the fields that the manager applied `last` time, no longer applies, and nobody else owns. Returns `None`
-    /// if there are no such fields.
+    /// Removes from `merged` the fields that a field manager set in its previous apply, `last`, and has now left out, unless another
+    /// manager owns them. Returns the pruned object, or `None` if there are no such fields.
     fn prune(
         &self,
         merged: &Value,

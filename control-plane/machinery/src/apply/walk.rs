@@ -46,7 +46,7 @@ fn collect(node: impl TypeRef, value: &Value) -> Entry {
     }
 }
 
-/// The maximum number of errors reported for one object.
+/// The maximum number of schema validation errors that server-side apply reports for one object.
 const MAX_ERRORS: usize = 100;
 
 /// Validates a value against its schema. Each error has its path: `.spec.foo: field not declared in schema`.

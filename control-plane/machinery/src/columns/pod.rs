@@ -142,8 +142,8 @@ fn summarize(pod: &Value) -> Summary<'_> {
     summarize_main(pod, summary)
 }
 
-/// Summarizes the init containers up to the first that has neither completed nor started as a sidecar. Returns whether there is such a
-/// container.
+/// Adds a pod's init containers to the summaries for its table row, and stops at the first one that has neither completed nor started as a
+/// sidecar. Returns whether it found such a container, which means that the pod is still initializing.
 fn summarize_init<'p>(pod: &'p Value, init: &mut Summary<'p>, sidecars: &mut Summary<'p>) -> bool {
     let specs = pod.list(&["spec", "initContainers"]);
     for (i, status) in pod

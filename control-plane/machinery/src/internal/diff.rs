@@ -36,7 +36,7 @@ pub(super) fn unified(old: &str, new: &str) -> String {
 struct Matcher<'t> {
     a: &'t [&'t str],
     b: &'t [&'t str],
-    /// The positions of each line in the new text `b`, in ascending order.
+    /// Maps each line of the diff's new text `b` to the line numbers at which it occurs, in ascending order.
     places: HashMap<&'t str, Vec<usize>>,
     pairs: usize,
 }
@@ -58,7 +58,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Returns all runs of equal lines in order. The longest is found first, then those on both sides of it.
+    /// Returns the runs of lines that the two texts have in common, ordered by position. The search finds the longest run, and then repeats
+    /// on the lines before and after it.
     fn runs(mut self) -> Vec<Run> {
         let mut found = Vec::new();
         let mut open = vec![(0..self.a.len(), 0..self.b.len())];

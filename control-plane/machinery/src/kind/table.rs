@@ -9,7 +9,7 @@ use features::{Features, KubernetesVersion};
 
 use super::{Kind, Text};
 
-/// Groups in the order in which upstream's discovery lists them; others follow by name.
+/// The API groups in the order in which upstream's discovery lists them. Groups that are not named here follow, sorted by name.
 const GROUP_ORDER: [&str; 23] = [
     "",
     "apiregistration.k8s.io",
@@ -36,7 +36,7 @@ const GROUP_ORDER: [&str; 23] = [
     "storagemigration.k8s.io",
 ];
 
-/// The group that discovery lists after all others, as it does for metrics-server's API upstream.
+/// The API group that discovery lists last, which is where upstream's discovery lists the group of metrics-server.
 const LAST_GROUP: &str = "metrics.k8s.io";
 
 /// Every kind that is served.

@@ -61,7 +61,7 @@ impl Verbs {
     /// The verbs of the `status` and `scale` subresources.
     pub const GET_PATCH_UPDATE: Verbs = Verbs::of(&[Verb::Get, Verb::Patch, Verb::Update]);
 
-    /// The set of `verbs`.
+    /// Creates a set that contains the given API verbs.
     pub const fn of(verbs: &[Verb]) -> Verbs {
         let mut bits = 0;
         let mut i = 0;

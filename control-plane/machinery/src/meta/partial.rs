@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::ObjectExt;
 use crate::selector::LabelLookup;
 
-/// Text that borrows from the input where it has no escapes.
+/// A string deserialized from JSON. It borrows from the JSON text unless it contains escape sequences.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Str<'a>(Cow<'a, str>);
 

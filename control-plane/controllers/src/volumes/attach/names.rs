@@ -3,9 +3,9 @@
 use k8s_openapi::api::core::v1::PersistentVolume;
 use sha2::{Digest, Sha256};
 
-/// The prefix before the driver's name in a volume's unique name in a node's status.
+/// The prefix of a CSI volume's unique name, `kubernetes.io/csi/DRIVER^HANDLE`. A node's status lists volumes under that name.
 const CSI: &str = "kubernetes.io/csi/";
-/// The prefix before the digest in the name of a VolumeAttachment.
+/// The prefix of the names that are generated for VolumeAttachments. A SHA-256 digest follows it.
 const ATTACHMENT: &str = "csi-";
 
 /// A volume that its driver can attach to nodes.

@@ -20,7 +20,8 @@ use crate::node_lifecycle::BY_NODE;
 use crate::support::{Meta, is_ready_node, node_name, taints};
 use crate::volumes::uses_volumes;
 
-/// The name of the index of volumes by the unique name under which a node's status lists them.
+/// The name of the index that finds a PersistentVolume by its unique name, `kubernetes.io/csi/DRIVER^HANDLE`. A node's status lists volumes
+/// under that name.
 const BY_UNIQUE_NAME: &str = "by unique name";
 /// The name of the index of VolumeAttachments by their volume.
 const BY_VOLUME: &str = "by volume";
@@ -153,7 +154,8 @@ impl Objects {
         needed
     }
 
-    /// Returns the UIDs of the node's pods that name a claim which does not lead to a CSI volume, for example because it was deleted.
+    /// Returns the UIDs of the node's pods that use a PersistentVolumeClaim for which no CSI volume is found, for example because it was
+    /// deleted.
     pub(super) fn unresolved_on(&self, node: &str) -> HashSet<String> {
         let mut pods = self.pods.by_index(USERS_BY_NODE, node);
         pods.retain(|pod| {

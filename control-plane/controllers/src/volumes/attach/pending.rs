@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-/// The names of a volume and of a node.
+/// The name of a volume, and the name of the node to which it is being attached.
 type Pair = (String, String);
 
 /// The volume and node of each pending attachment, by the attachment's name.
@@ -38,7 +38,7 @@ impl PendingAttachments {
         self.0.lock().remove(attachment);
     }
 
-    /// Returns the names of the pending attachments of one node.
+    /// Returns the names of the VolumeAttachments to `node` whose creation was requested but that the informer does not show yet.
     pub(super) fn of_node(&self, node: &str) -> Vec<String> {
         let all = self.0.lock();
         let found = all.iter().filter(|(_, (_, at))| at == node);

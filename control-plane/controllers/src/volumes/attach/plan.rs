@@ -39,7 +39,8 @@ pub(super) struct OtherAttachment {
 /// The observed state of one node and its volumes.
 pub(super) struct NodeState {
     pub(super) now: Timestamp,
-    /// The Node as it was last seen, or `None` if it was never seen.
+    /// The Node object as the attach-detach controller last saw it, even if it has since been deleted. It is `None` if the controller never
+    /// saw the Node.
     pub(super) node: Option<Arc<Node>>,
     /// Whether the Node still exists.
     pub(super) exists: bool,
@@ -47,16 +48,16 @@ pub(super) struct NodeState {
     pub(super) force_detach_on_timeout: bool,
     /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
-    /// The UIDs of the node's pods that name a claim which does not lead to a CSI volume.
+    /// The UIDs of the node's pods that use a PersistentVolumeClaim for which no CSI volume is found, for example because it was deleted.
     pub(super) unresolved: HashSet<String>,
     /// The attachments that the controller created for this node.
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
 
-/// The state that is kept for a node between reconciliations.
+/// The state that the attach-detach controller keeps for a node between reconciliations.
 #[derive(Default)]
 pub(super) struct ReconcilerState {
-    /// The time since which each attachment has not been needed by any pod.
+    /// For each VolumeAttachment that no pod needs, the time since which it has not been needed.
     idle: HashMap<String, Timestamp>,
     /// The UIDs of the pods that last needed each attachment.
     users: HashMap<String, Vec<String>>,
@@ -82,7 +83,7 @@ impl ReconcilerState {
     }
 }
 
-/// An event about a pod.
+/// A Kubernetes Event that the attach-detach controller is to record on a pod.
 pub(super) struct PodEvent {
     key: String,
     pub(super) pod: Arc<Pod>,

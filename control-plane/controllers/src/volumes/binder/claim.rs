@@ -37,7 +37,7 @@ impl VolumeEvent {
 /// The objects, besides the claim itself, on which the decision about a claim depends.
 #[derive(Default)]
 pub(super) struct View {
-    /// The volume that the claim names.
+    /// The PersistentVolume that the claim's `spec.volumeName` names, if it exists.
     pub(super) named: Option<Arc<PersistentVolume>>,
     /// The free volumes of the claim's class, and the volumes that are reserved for the claim.
     pub(super) volumes: Vec<Arc<PersistentVolume>>,
@@ -45,8 +45,8 @@ pub(super) struct View {
     pub(super) default_class: Option<String>,
     /// Pods that use the claim and are not finished.
     pub(super) pods: Vec<Arc<Pod>>,
-    /// The node of a pod that uses the claim and is already bound to that node, although the claim has no volume. Either a user placed the
-    /// pod there, or an older version whose scheduler ignored claims did.
+    /// The node of a pod that uses the claim and was scheduled although the claim has no volume yet. Either a user placed the pod on that
+    /// node, or an older version of Xebec did, whose scheduler ignored claims.
     pub(super) node: Option<Arc<Node>>,
 }
 
@@ -255,7 +255,7 @@ pub(super) fn with_provisioner(
     (known != Some(provisioner)).then(|| annotated(claim, &names.map(|name| (name, provisioner))))
 }
 
-/// Returns the claim bound to the volume, or `None` if it already is.
+/// Returns a copy of `claim` that is marked as bound to `volume`, or `None` if the claim is already bound to it.
 pub(super) fn with_volume(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,

@@ -34,7 +34,7 @@ fn class(mode: &str, provisioner: &str) -> Option<Arc<StorageClass>> {
     Some(Arc::new(read(class)))
 }
 
-/// Returns a short description of the next step for the claim.
+/// Returns the volume binder's next step for `claim` as short text that a test can compare, such as `bind NAME` or `wait`.
 fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
     match next_step(claim, view) {
         Step::Bind(volume) => format!("bind {}", volume.name()),
@@ -185,8 +185,8 @@ fn event_of_a_pending_claim_names_the_pods_that_must_be_scheduled_first() {
     );
 }
 
-/// Checks that a volume is provisioned or chosen for the node of a pod that already has one. The scheduler never sees such a pod, so
-/// nothing else would select the node for its volume.
+/// Checks that the claim of an already scheduled pod gets a volume on that pod's node, by provisioning one or choosing an existing one. The
+/// scheduler never sees such a pod, so it would never select a node for the claim.
 #[test]
 fn claim_of_an_already_scheduled_pod_gets_a_volume_on_the_node_of_that_pod() {
     let view = |provisioner: &str, volumes: Vec<Arc<PersistentVolume>>| View {

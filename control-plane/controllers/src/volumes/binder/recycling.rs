@@ -21,7 +21,7 @@ const PREFIX: &str = "recycler-for-";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRIPT: &str =
     "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
-/// The seconds of deadline that the recycler pod gets for each GiB of the volume.
+/// The number of seconds that a volume recycler pod may run (`activeDeadlineSeconds`) for each GiB of the volume.
 const SECONDS_PER_GIB: i64 = 30;
 const GIB: i64 = 1 << 30;
 const REASON: &str = "VolumeFailedRecycle";
@@ -105,8 +105,8 @@ impl Binder {
         Err(Error::NotReady(message))
     }
 
-    /// Fails if the stored volume differs from the informer's copy. Its files are then not deleted, because a user may have decided to keep
-    /// them.
+    /// Fails if the PersistentVolume in the API has changed since the informer's copy `volume`. The recycler then does not delete the
+    /// volume's files, because a user may have just decided to keep them.
     async fn check_unchanged(&self, volume: &PersistentVolume) -> Outcome {
         let client = &self.context.client;
         let now = client.get::<PersistentVolume>(None, volume.name()).await?;
@@ -151,8 +151,8 @@ fn progress(pod: &Pod, wanted: &Pod, volume: &PersistentVolume) -> Progress {
     }
 }
 
-/// Returns whether a recycler pod runs the same program on the same files as `wanted`. Other fields are ignored, because they have been
-/// defaulted.
+/// Returns whether the existing volume recycler `pod` runs the same program on the same files as the pod `wanted`. Other fields are
+/// ignored, because the API server has filled in their defaults.
 fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
     let work = |pod: &Pod| {
         let spec = pod.spec.as_ref()?;

@@ -14,7 +14,7 @@ use super::{LastEvents, recycling, volume};
 use crate::context::{Context, Queue};
 use crate::support::{Meta, node_name};
 
-/// The name of the index of unclaimed volumes by class.
+/// The name of the informer index that finds unclaimed PersistentVolumes by their StorageClass.
 pub(super) const FREE: &str = "free by class";
 /// The name of the index of unbound claims by their StorageClass.
 const UNBOUND: &str = "unbound by class";

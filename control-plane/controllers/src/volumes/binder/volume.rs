@@ -19,7 +19,7 @@ const OWN_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing is to be done. If the claim is not bound yet, the claim's own reconciliation completes the binding.
+    /// The PersistentVolume needs no change. If its claim is not bound yet, the claim's own reconciliation completes the binding.
     Rest,
     Enter(&'static str),
     /// Release the volume, because its claim is gone or is bound to another volume. The reclaim policy then decides what happens to it.
@@ -78,7 +78,7 @@ pub(super) fn mismatch_events(
 /// The way in which a volume is reclaimed after its claim is gone.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reclaim {
-    /// The binder does nothing. An administrator, or the provisioner that created the volume, reclaims it.
+    /// The volume binder does not reclaim the released volume. An administrator, or the provisioner that created the volume, does.
     LeaveAlone,
     /// The volume's files are deleted, and it becomes available again.
     Recycle,
@@ -121,7 +121,8 @@ fn deletion(volume: &PersistentVolume) -> Reclaim {
     Reclaim::Fail(VolumeEvent::warning("VolumeFailedDelete", message))
 }
 
-/// Returns the volume without its binding. A volume that a user reserved for a claim stays reserved.
+/// Returns a copy of the PersistentVolume that is no longer bound to its claim. If a user reserved the volume for that claim, it stays
+/// reserved.
 pub(super) fn unbound(volume: &PersistentVolume) -> PersistentVolume {
     let mut free = volume.clone();
     let is_ours = volume.annotation(storage::BOUND_BY_CONTROLLER).is_some();

@@ -31,7 +31,7 @@ pub(super) struct CreateVolumeRequest {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct CreatedVolume {
-    /// The volume's handle. Agents before 0.4 do not return it.
+    /// The handle that identifies the local volume on its node. Node agents before version 0.4 do not return it.
     pub(super) handle: String,
     pub(super) bytes: i64,
     /// The file system type, or `None` for a raw block device.
@@ -49,7 +49,7 @@ pub(super) struct AgentError {
 }
 
 impl AgentError {
-    /// Creates an error that is specific to one node, so that another node may succeed.
+    /// Creates an error for a volume operation that failed for a reason specific to one node, so it may succeed on another node.
     pub(super) fn of_the_node(message: impl Into<String>) -> AgentError {
         AgentError {
             message: message.into(),

@@ -26,7 +26,7 @@ const DRIVER_LABEL: &str = "csi.storage.k8s.io/drivername";
 /// The name of the informer index that finds the CSIStorageCapacity objects of local volumes by their node's host name.
 const BY_HOST: &str = "local volumes by host name";
 
-/// Starts the capacity controller. Its queue holds the keys of nodes.
+/// Starts the controller that publishes the CSIStorageCapacity objects for local volumes. Its queue holds the keys of nodes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let classes = context.informer::<StorageClass>();

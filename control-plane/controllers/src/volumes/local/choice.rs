@@ -21,12 +21,12 @@ use crate::volumes::provision;
 
 /// The StorageClass parameters that select the file system type: the current CSI name, and the legacy name.
 const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
-/// The attribute of a volume that says where its data is on the node.
+/// The key of the CSI volume attribute that holds the path of a local volume's data on its node.
 pub(super) const PATH: &str = "path";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 pub(super) const DEFAULT_KEEP_SECONDS: u64 = 24 * 3600;
-/// The annotation on a volume that copies the [`KEEP_DELETED`] value that its StorageClass had when the volume was created. It applies once
-/// the class is deleted.
+/// The PersistentVolume annotation that holds a copy of the StorageClass's [`KEEP_DELETED`] annotation, made when the volume was created.
+/// The copy says how long the volume's data is kept after deletion if the StorageClass no longer exists.
 const CLASS_KEEP_DELETED: &str = "local.xebec.io/class-keep-deleted";
 
 /// Returns the number of seconds for which a node keeps the volume after its deletion. The volume's own annotation overrides that of its

@@ -65,7 +65,8 @@ impl Local {
         }
     }
 
-    /// Asks the node's agent to delete the local volume. Returns whether the volume annotations on `node` already reflect the deletion.
+    /// Asks the node's agent to delete the local volume. Returns whether the annotations of `node`, in which the agent reports its volumes,
+    /// already show the deletion.
     async fn delete_on(&self, node: &Node, volume: &Arc<PersistentVolume>) -> Outcome<bool> {
         let seconds = self.keep_seconds(volume);
         let until = agent::delete_keeping(&self.context.client, node, volume, seconds).await;

@@ -18,11 +18,12 @@ use crate::support::Meta;
 
 /// The name of the index of local volumes by their node.
 const BY_NODE: &str = "local volumes by node";
-/// The delay before a warning about orphaned volumes, because an agent still reports a deleted volume for a moment.
+/// The delay before a warning about a node's orphaned local volumes is recorded. It is needed because a node's agent still reports a
+/// deleted volume for a moment.
 const GRACE: Duration = Duration::from_secs(5);
-/// The interval at which the warning is repeated, because Events expire after an hour.
+/// The interval at which the warning Event about a node's orphaned local volumes is repeated, because Events expire after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1800);
-/// The maximum number of volumes named in one warning, because an Event's message holds 1 KiB.
+/// The maximum number of orphaned local volumes that one warning Event names, because an Event's message is limited to 1 KiB.
 const MAX_NAMED: usize = 8;
 
 pub(super) struct Orphaned {

@@ -114,8 +114,9 @@ impl Local {
         Ok((node, made))
     }
 
-    /// Returns the StorageClass to use for a restored volume. The real class may have been deleted with the claim. The reclaim policy is
-    /// always `Delete`, as the volume's was.
+    /// Returns the StorageClass with which the deleted local volume of `claim` is restored. It is made up if the claim's real class no
+    /// longer exists, since the class may have been deleted with the claim. The reclaim policy is always `Delete`, as it was for the
+    /// deleted volume.
     fn class_of_restored(&self, claim: &PersistentVolumeClaim) -> StorageClass {
         let name = storage::claim_class(claim).unwrap_or_default();
         let class = self.classes.get(&ObjectKey::new("", name));

@@ -16,7 +16,8 @@ const UNUSED: &str = "local.xebec.io/unused-volumes";
 /// The prefix of the handles of volumes that were created for claims.
 const PREFIX: &str = "pvc-";
 
-/// Has the node's agent delete the unused volumes that no claim is waiting for and that have no PersistentVolume.
+/// Asks the node's agent to delete its local volumes that no pod has ever used, that no claim is waiting for, and that have no
+/// PersistentVolume.
 pub(super) async fn clear(
     client: &Client,
     node: &Node,

@@ -19,7 +19,7 @@ use crate::support::{Meta, node_name};
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// The name of the informer index that lists, for each namespace, the claims whose protection finalizer must be added or removed.
 const UNSETTLED: &str = "unsettled protection";
-/// The number of claims that are written concurrently.
+/// The number of PersistentVolumeClaims whose protection finalizer is added or removed concurrently.
 const PARALLEL_WRITES: usize = 16;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -112,8 +112,8 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
         })
 }
 
-/// Returns whether the node agent is done with the pod, or the pod was force-deleted. Only finalizers may still keep it, and these may be
-/// waiting for the claim.
+/// Returns whether a deleted pod has been shut down by its node agent, or was force-deleted. Such a pod exists only because of its
+/// finalizers, which may be waiting for the deletion of its PersistentVolumeClaim.
 fn is_shut_down(pod: &Pod) -> bool {
     pod.is_deleting() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }

@@ -17,8 +17,8 @@ impl FieldSet {
         entries.collect::<Option<_>>().map(FieldSet::new)
     }
 
-    /// Writes this set to `out` as the JSON text of [`FieldSet::to_json`]. This set holds the children of one field. `is_member` says
-    /// whether that field itself is in the enclosing set too, which is written as the entry `".":{}`.
+    /// Writes this field set to `out` as the same JSON that [`FieldSet::to_json`] builds. The set holds the fields nested in one parent
+    /// field. If `is_member` is true, the parent field itself is in the whole set too, and the JSON gets the entry `".":{}` to show that.
     pub(in crate::apply) fn write(&self, is_member: bool, out: &mut Vec<u8>) {
         let mut before: &[u8] = if is_member { b"\".\":{}," } else { b"" };
         out.push(b'{');

@@ -62,7 +62,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
     }
 }
 
-/// Computes the plan and returns it as text.
+/// Plans the attach and detach operations for the node that `view` describes, and returns the plan as text for a test to compare.
 fn recorded(view: &NodeState, memory: &mut ReconcilerState) -> String {
     let plan = plan(view, memory);
     let mut words: Vec<String> = plan.attach.iter().map(|_| "attach".into()).collect();
