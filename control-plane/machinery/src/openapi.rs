@@ -99,7 +99,7 @@ fn bearer_token() -> Value {
     json!({"type": "apiKey", "in": "header", "name": "authorization", "description": "A bearer token"})
 }
 
-/// The paths of all documents, sorted.
+/// Returns the sorted paths of all OpenAPI v3 documents, such as `api/v1` and `apis/apps/v1`.
 fn document_paths(table: &KindTable) -> Vec<String> {
     let mut paths = vec!["api".to_owned(), "apis".to_owned(), "version".to_owned()];
     for group in table.groups() {
@@ -165,7 +165,7 @@ fn collect_references(schema: &Schema, value: &mut Value, found: &mut BTreeSet<T
     }
 }
 
-/// Returns the definitions in `expected` and all that they refer to transitively, sorted by name.
+/// Returns the schema definitions in `expected`, together with all definitions that they refer to directly or indirectly, sorted by name.
 fn closure(schema: &Schema, expected: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     let mut known = BTreeSet::new();
     let mut open: Vec<TypeId> = expected.into_iter().collect();

@@ -29,8 +29,8 @@ pub const PROTOBUF_MAGIC: &[u8; 4] = b"k8s\0";
 /// The media type of Kubernetes' protobuf encoding.
 pub const PROTOBUF_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// The name of upstream's Go type `Verbs`. Apart from lists that are map values, it is the only list that protobuf wraps in a message of
-/// its own.
+/// The name of upstream's Go type `Verbs`, a list that is wrapped in a message of its own in protobuf. The only other lists that are
+/// wrapped in this way are the values of maps.
 const VERBS: &str = "v1.Verbs";
 /// The Go type of durations, which are strings in JSON and messages with nanoseconds in protobuf.
 const DURATION: &str = "v1.Duration";

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::nesting::MAX_VALUES;
 use crate::schema::{SyntaxError, parse_json};
 
-/// Why a response cannot be used.
+/// The reason why the JSON response of another server, such as a webhook, cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ResponseError {
     #[error(transparent)]

@@ -13,7 +13,8 @@ pub fn find<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     seek(json, path)?.value()
 }
 
-/// Returns the rest of the JSON from the start of the value at `path`, for a parser that finds the value's end by itself.
+/// Returns the JSON text from the start of the value at `path` to the end of `json`. It is meant for a parser that finds the end of the
+/// value by itself.
 pub fn from<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     json.get(seek(json, path)?.at..)
 }

@@ -99,7 +99,8 @@ pub enum DefinitionForm {
     Struct,
     /// Any JSON value, kept as it is (RawExtension, FieldsV1, JSON).
     Any,
-    /// A type that is published under its own name, but is a scalar [`Type`] wherever it is used (Quantity, Time).
+    /// A type such as Quantity or Time. It has its own definition in the published schema, but the fields that use it have a scalar
+    /// [`Type`].
     Scalar,
 }
 

@@ -89,7 +89,7 @@ macro_rules! reasons {
         /// Machine-readable reason of a `Status` (upstream's `StatusReason`).
         #[derive(Debug, Clone, PartialEq, Eq, Hash)]
         pub enum Reason {
-            /// No reason is given.
+            /// The `Status` has an empty `reason`.
             Unknown,
             $($name,)*
             /// A reason that this version does not know.

@@ -162,7 +162,8 @@ impl<'s> Merger<'s> {
         Ok(())
     }
 
-    /// Looks up the field `key` in the struct that is being merged. Maps and values without a struct type have no fields.
+    /// Looks up the schema of the field `key` in `scope`, the type that a strategic merge is merging. Fails if `scope` has no such field,
+    /// or is a map or any other type that is not a struct.
     fn field(&self, scope: Type, key: &str) -> Result<&'s Field, StrategicMergeError> {
         let Type::Struct(id) = scope else {
             return Err(not_a_struct(scope));

@@ -23,9 +23,9 @@ use serde_json::{Value, json};
 /// The peak memory, in bytes, that is allowed for each byte of input, in addition to the fixed allowance `PEAK_IN_ANY_CASE`.
 const PEAK_FOR_A_BYTE: usize = 120;
 const PEAK_IN_ANY_CASE: usize = 4 << 20;
-/// The factor, in tenths, by which memory use may grow when the input is four times as large.
+/// The factor by which memory use may grow when the input is four times as large, given in tenths, so that 60 means six times.
 const GROWTH_IN_TENTHS: usize = 60;
-/// The time limit of one case. It is far above what the slowest case takes in an unoptimised build.
+/// The time limit of one case of the cost tests. It is far above what the slowest case takes in an unoptimised build.
 const CLOCK: Duration = Duration::from_secs(10);
 
 /// The CPU time of this thread, in which other load on the machine does not count.
@@ -94,7 +94,8 @@ type Named<F> = (&'static str, F);
 type Make<T> = Named<fn(usize) -> T>;
 type CodePath = Named<fn(&Value, &str)>;
 
-/// The code paths that a request can take. Each receives the stored object and the request's document.
+/// The code paths, such as a create, whose memory and CPU cost the test measures. Each is called with the stored object and the request's
+/// body.
 const CODE_PATHS: &[CodePath] = &[
     ("create", |_, request| {
         let parsed = parse_json(request.as_bytes()).expect("JSON");

@@ -25,7 +25,8 @@ struct Shared {
     /// The content of `NAME.crt`: this authority's certificate, followed by the other trusted certificates.
     pem: String,
     trusted: Vec<CertificateDer<'static>>,
-    /// The content of `NAME-cross.crt`, which is appended to each leaf certificate for clients that trust only the previous CA.
+    /// The content of `NAME-cross.crt`: this CA's certificate as signed by the previous CA. It is appended to each leaf certificate, for
+    /// clients that trust only the previous CA.
     cross: String,
     issuer: Issuer<'static, KeyPair>,
     postponed: Mutex<Option<PkiError>>,

@@ -31,7 +31,8 @@ pub struct PrivateClaims {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<Reference>,
     pub serviceaccount: Reference,
-    /// The time by which a token with an extended lifetime should have been replaced.
+    /// The time by which the client should have replaced this service-account token. It is set if the token's lifetime was extended beyond
+    /// the requested one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warnafter: Option<i64>,
 }

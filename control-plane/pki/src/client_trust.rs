@@ -18,7 +18,7 @@ pub struct ClientCertificate {
     pub organizations: Vec<String>,
     /// The certificate's expiry time, in seconds since 1970.
     pub not_after: i64,
-    /// SHA-256 of the DER, in hexadecimal.
+    /// The SHA-256 hash of the client certificate's DER encoding, in hexadecimal.
     pub fingerprint: String,
 }
 

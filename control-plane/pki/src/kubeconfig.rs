@@ -46,7 +46,8 @@ preferences: {{}}
     )
 }
 
-/// Adds the context `default` after the kubeconfig's own. Tools for k3s, such as testcontainers for Java, select it by name.
+/// Returns `kubeconfig` with a second context, named `default`, for the given cluster and user. Tools that expect k3s, such as
+/// Testcontainers for Java, select the context by that name.
 pub(crate) fn with_default_context(kubeconfig: &str, cluster: &str, user: &str) -> String {
     let added = format!(
         "\n- name: default\n  context:\n    cluster: {cluster}\n    user: {user}\ncurrent-context:"

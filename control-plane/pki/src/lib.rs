@@ -159,10 +159,10 @@ struct Shared {
     front_proxy_client: tls::LiveCertificate,
     client_trust: ClientTrust,
     kubelet_roots: ReloadableCaVerifier,
-    /// The number of times that the files have been reloaded.
+    /// The number of times that the CA and the service-account keys have been reloaded from their files.
     reloads: watch::Sender<u64>,
-    /// The certificates that were issued on request and are renewed with the rest. The lock is held while issuing, so that a certificate
-    /// always matches its key.
+    /// What has been issued on request, such as this machine's node certificates and the admin kubeconfigs, so that it is renewed together
+    /// with the cluster's other certificates. The lock is held while issuing, so that a certificate always matches its key.
     issued: Mutex<Issued>,
     external: Mutex<external::External>,
 }

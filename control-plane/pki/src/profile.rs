@@ -15,7 +15,7 @@ use super::PkiConfig;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(super) const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
 pub(super) const LEAF_LIFETIME: Duration = DAY.saturating_mul(365);
-/// The delay before a failed renewal is retried.
+/// The delay before a failed certificate renewal is retried.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How far requested certificates are backdated, because other machines' clocks may be behind.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);

@@ -57,9 +57,9 @@ pub enum Rotated {
 /// A step in the rotation of a CA or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    /// A new CA or key signs from now on, and the old one stays trusted.
+    /// The first step of a rotation: a new CA or token key signs from now on, and the old one stays trusted.
     Begin,
-    /// The old CA or key signs again, and the new one stays trusted.
+    /// The step that reverts a rotation: the old CA or token key signs again, and the new one stays trusted.
     Revert,
     /// The last step of a rotation, after which only the CA or key that currently signs is trusted.
     Finish,

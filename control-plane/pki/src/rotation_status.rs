@@ -17,11 +17,11 @@ pub struct RotationStatus {
     pub service_account_keys: Vec<TokenKeyStatus>,
 }
 
-/// A CA that is trusted.
+/// The status of one CA that the server trusts: its ID, whether it signs, and its expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AuthorityStatus {
-    /// A prefix of the SHA-256 of the CA's public key, by which tokens identify the CA.
+    /// The ID by which join tokens identify the CA: a prefix of the SHA-256 hash of its public key.
     pub id: String,
     /// The CA's state: `Active` if it signs, `Trusted` if it only verifies.
     pub state: &'static str,
@@ -33,7 +33,7 @@ pub struct AuthorityStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenKeyStatus {
-    /// A prefix of the SHA-256 of the public key.
+    /// The ID of a key that signs service-account tokens: a prefix of the SHA-256 hash of its public key.
     pub id: String,
     pub state: &'static str,
 }

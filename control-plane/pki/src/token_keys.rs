@@ -57,7 +57,7 @@ struct KeySet {
     /// The keys, with the signing key first. There is at least one.
     keys: Vec<SigningKey>,
     verified: VerifiedTokens,
-    /// Digests of legacy tokens that one of the keys has signed.
+    /// A cache of the digests of legacy service-account tokens whose signature one of this set's keys has verified.
     signed: RwLock<HashSet<[u8; 32]>>,
 }
 
@@ -87,7 +87,7 @@ impl TokenKeys {
         Ok(Self(Arc::new(ArcSwap::from_pointee(KeySet::read(pems)?))))
     }
 
-    /// Replaces the keys in all clones.
+    /// Replaces the service-account token keys with those in `pems`, in this handle and in all of its clones.
     ///
     /// # Errors
     ///
@@ -128,7 +128,8 @@ impl TokenKeys {
         Some(claims)
     }
 
-    /// Returns whether one of the keys has signed the token, whatever its claims are. The result is cached by the token's digest.
+    /// Returns whether one of the trusted service-account keys has signed the token, whatever the token's claims are. The result is cached
+    /// by the token's digest.
     pub fn has_signed(&self, token: &str) -> bool {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
         let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");

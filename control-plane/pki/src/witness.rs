@@ -1,5 +1,5 @@
-//! A witness's peer certificate. A witness has no CA key, so it sends a certificate request, and a master decides all contents of the
-//! certificate.
+//! Issues the peer certificate of a witness, a Raft voter that is not a master. A witness has no CA key, so it sends a certificate request,
+//! and a master decides all contents of the certificate.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,7 +12,7 @@ use super::authority::{end_of, parse, unix_seconds};
 use super::profile::Profile;
 use super::{Pki, PkiError};
 
-/// A new key that has no certificate yet.
+/// A newly generated private key that has no certificate yet. It belongs to a witness, a Raft voter that is not a master.
 pub struct WitnessKey {
     key: KeyPair,
     /// The certificate request for the key, as PKCS#10 in PEM.

@@ -45,7 +45,7 @@ impl Term {
         there && self.selector.matches(pod.labels())
     }
 
-    /// Returns the namespaces that the term currently selects.
+    /// Returns the namespaces that this pod affinity term currently selects.
     pub fn scope(&self, namespaces: &Namespaces) -> Scope {
         if self.namespace_selector.selects_everything() {
             return Scope::All;

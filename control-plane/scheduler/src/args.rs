@@ -36,9 +36,9 @@ pub struct NodeAffinityArgs {
 /// The arguments of the NodeResourcesFit plugin.
 #[derive(Clone, Debug)]
 pub struct NodeResourcesArgs {
-    /// The extended resources that the filter does not check.
+    /// The extended resources that the NodeResourcesFit filter does not check.
     pub ignored: Vec<String>,
-    /// The resource domains whose extended resources the filter does not check.
+    /// The resource name prefixes, such as `example.com`, whose extended resources the NodeResourcesFit filter does not check.
     pub ignored_groups: Vec<String>,
     pub strategy: Strategy,
     /// The resources that the scoring strategy considers, with their weights.
@@ -57,9 +57,10 @@ pub enum Strategy {
 /// The arguments of the PodTopologySpread plugin.
 #[derive(Clone, Debug)]
 pub struct SpreadArgs {
-    /// The default constraints, for pods without constraints of their own.
+    /// The default topology spread constraints, which apply to pods that have none of their own.
     pub defaults: Vec<Constraint>,
-    /// Whether nodes that lack some of the topology labels are still scored by the labels that they have.
+    /// Whether the PodTopologySpread plugin still scores a node that lacks some of the constraints' topology labels, using the labels that
+    /// the node has.
     pub some_labels_suffice: bool,
 }
 
@@ -68,7 +69,7 @@ pub struct SpreadArgs {
 pub struct PodAffinityArgs {
     /// The weight that is added to a node's score if an existing pod's required affinity term selects the incoming pod.
     pub hard_weight: i64,
-    /// Whether the preferred terms of existing pods are ignored for an incoming pod that has no preferred terms itself.
+    /// Whether the preferred pod affinity terms of existing pods are ignored when scoring nodes for a pod that has no such terms itself.
     pub ignores_wishes_of_others: bool,
 }
 

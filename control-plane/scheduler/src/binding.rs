@@ -181,8 +181,9 @@ impl Shared {
         self.still_waiting(pod).is_some()
     }
 
-    /// Returns the latest version of the pod if it is still unscheduled. Call it while holding the lock on the scheduler's state. A
-    /// deletion that this call has not seen yet is then applied afterwards, and removes the pod from the queue.
+    /// Returns the informer's latest version of the pod, if the pod is still unscheduled. Call it while holding the lock on the scheduler's
+    /// state. If the pod is deleted just after this call, the deletion is then applied only once the lock is released, and removes the pod
+    /// from the queue.
     fn still_waiting(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
         let now = self.pods.get(&pod.key)?;
         let waits = now.metadata.uid.as_deref() == Some(&pod.uid)

@@ -63,7 +63,7 @@ pub struct Cluster {
     lost: HashMap<String, NodeInfo>,
     /// Indexes into `nodes`, in the order in which nodes are evaluated. It is cleared when nodes are added, removed or moved.
     order: Vec<usize>,
-    /// The pods that are counted on a node, each with its node's name, by namespace and pod name.
+    /// The pods that are assigned to a node or assumed on one, each with that node's name, by namespace and pod name.
     placed: HashMap<String, HashMap<String, Placed>>,
     by_label: LabelIndex<Indexed>,
     indexes: RefCell<Indexes>,
@@ -79,8 +79,8 @@ pub struct Cluster {
     pub nominated: Nominator,
     pub budgets: Budgets,
     pub priorities: Priorities,
-    /// The queued pods that the cluster change now being applied may make schedulable, each with the cluster events that concern it. No
-    /// other pods are retried because of this change.
+    /// The queued pods that may become schedulable through the cluster change that is being applied, each with the cluster events that
+    /// concern it. That change causes no other pod to be retried.
     pub woken: Vec<(ObjectKey, ClusterEvents)>,
 }
 

@@ -57,8 +57,8 @@ fn generated_claims(pod: &Pod) -> Option<&[PodResourceClaimStatus]> {
     pod.status.as_ref()?.resource_claim_statuses.as_deref()
 }
 
-/// Returns whether the pod `old` was nominated for a node and no longer is. `new` is the node that the pod is now assigned to or nominated
-/// for, if any.
+/// Returns whether a pod has given up the node that it was nominated for, which frees the resources held for it there. `old` is the pod's
+/// previous version. `new` is the node that the pod is now assigned to or nominated for, if any.
 fn frees_resources(old: Option<&Pod>, new: Option<&str>) -> bool {
     old.and_then(nominated_node)
         .is_some_and(|old| new != Some(old))

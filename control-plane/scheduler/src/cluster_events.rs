@@ -41,7 +41,7 @@ impl ClusterEvents {
         self.0 & other.0 != 0
     }
 
-    /// Returns the metrics label of the first event in the set.
+    /// Returns the name under which the scheduler's metrics report the first cluster event in this set, such as `NodeAdd`.
     pub fn label(self) -> &'static str {
         const LABELS: [&str; 12] = [
             "NodeAdd",

@@ -42,7 +42,7 @@ impl std::fmt::Debug for Configuration {
 /// The reason why a scheduler configuration file cannot be used. It names the invalid fields, and what would be valid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
-    /// The text is not YAML of the right shape.
+    /// The scheduler configuration file is not valid YAML, or does not have the expected structure.
     #[error(transparent)]
     Syntax(#[from] config_files::ConfigError),
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]

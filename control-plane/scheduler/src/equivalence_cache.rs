@@ -16,7 +16,7 @@ const CLASSES_LIMIT: usize = 16;
 /// The maximum number of plugin scores that are cached for a node.
 pub const SCORES_LIMIT: usize = 4;
 
-/// Scores of one node, in the order of the profile's plugins.
+/// The scores of one node, one for each Score plugin whose results are cached, in the order of the scheduler profile's plugins.
 pub type Scores = [i64; SCORES_LIMIT];
 
 /// Caches the filter and score results of node-local plugins for classes of equivalent pods.
@@ -30,14 +30,14 @@ pub struct EquivalenceCache {
 
 /// The cached results for pods that are equivalent.
 pub struct EquivalenceClass {
-    /// A representative pod of the class.
+    /// A pod that represents this equivalence class. The node-local scheduler plugins treat all pods of the class alike.
     pod: Arc<PodInfo>,
     args: Arc<Args>,
     /// The cached filter and score results for the pods of this equivalence class, indexed by node ID. It is `None` if results are not
     /// cached for these pods.
     nodes: Option<Vec<CachedResult>>,
-    /// The reason why no node fit the pods of this equivalence class, preceded by the version number of the scheduler's cluster state for
-    /// which that result is valid.
+    /// The cached reason why the pods of this equivalence class fit on no node. The number is the version of the scheduler's cluster state
+    /// for which that result is valid.
     fit_error: Option<(u64, FitError)>,
 }
 

@@ -47,7 +47,8 @@ impl EventHandlers {
         self.watch_filtered(|_| true, apply);
     }
 
-    /// Like `watch`, but skips the changes for which `matters` returns `false`.
+    /// Watches the kind `K`, and calls `apply` to update the scheduler's cluster state for each change for which `matters` returns `true`.
+    /// `apply` returns the events that wake waiting pods.
     pub fn watch_filtered<K: Kind>(
         &mut self,
         matters: fn(&Change<K>) -> bool,

@@ -105,7 +105,7 @@ impl<'a> Filters<'a> {
 #[derive(Default)]
 pub struct Diagnosis<'a> {
     pub nodes: Vec<(&'a NodeInfo, Rejection)>,
-    /// The rejection that applies to every node that is not listed individually.
+    /// The reason why the pod was rejected by all nodes that have no entry of their own in `nodes`.
     pub others: Option<Rejection>,
     /// The number of nodes in the cluster.
     pub total: usize,

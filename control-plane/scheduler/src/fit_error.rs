@@ -16,11 +16,13 @@ pub struct FitError {
     pub nodes: usize,
     /// The reason why the pod was rejected before any node was evaluated, if it was.
     pub whole: Option<Box<str>>,
-    /// The error of a filter that aborted the search. If set, it is the whole message.
+    /// The error with which a Filter plugin aborted the search for a node. If it is set, it replaces the whole message about why the pod
+    /// was not scheduled.
     pub aborted: Option<Box<str>>,
     /// The number of nodes that rejected the pod for each reason.
     pub reasons: BTreeMap<Reason, usize>,
-    /// The message of the PostFilter plugins (preemption and deallocation).
+    /// The text that the PostFilter plugins (preemption and the deallocation of ResourceClaims) add to the message about why the pod fits
+    /// on no node.
     pub post_filter: String,
     /// The names of the filters that rejected the pod.
     pub unschedulable_plugins: BTreeSet<&'static str>,

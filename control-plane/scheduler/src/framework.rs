@@ -82,7 +82,7 @@ pub type Abort = Rc<OnceCell<String>>;
 
 /// The result of preparing a filter for a pod (PreFilter).
 pub struct PreFilterResult<'a> {
-    /// If set, the only nodes that can be feasible for the pod.
+    /// If a PreFilter sets this, only the nodes with these names can be feasible for the pod.
     pub only: Option<BTreeSet<String>>,
     pub check: Option<NodeFilter<'a>>,
     pub abort: Option<Abort>,
@@ -120,7 +120,8 @@ impl<'a> PreFilterResult<'a> {
 /// it.
 pub struct PreEnqueue {
     pub name: &'static str,
-    /// The cluster events after which the plugin may admit the pod, in addition to changes of the pod itself.
+    /// The cluster events after which this PreEnqueue plugin may admit a pod that it held back. A change of the pod itself always counts
+    /// too.
     pub events: ClusterEvents,
     pub admits: fn(&Cluster, &PodInfo) -> bool,
 }
@@ -136,13 +137,14 @@ pub struct Filter {
 
 /// The method by which a plugin's raw scores are scaled to the range from 0 to [`MAX_SCORE`].
 pub enum Normalize {
-    /// The raw scores are already in range.
+    /// A Score plugin's raw scores are used unchanged, because they are already between 0 and the maximum score.
     AsIs,
-    /// The raw scores are scaled proportionally, so that the highest of them becomes [`MAX_SCORE`].
+    /// A Score plugin's raw scores are scaled proportionally, so that the highest of them becomes [`MAX_SCORE`].
     HighestIsBest,
-    /// The scores are scaled and reversed, so that 0 becomes the maximum and the highest becomes 0.
+    /// A Score plugin's raw scores are scaled and reversed, so that a raw score of 0 becomes the maximum score and the highest raw score
+    /// becomes 0.
     LowestIsBest,
-    /// The scores are scaled so that the lowest becomes 0 and the highest the maximum.
+    /// A Score plugin's raw scores are scaled so that the lowest becomes 0 and the highest becomes the maximum score.
     Spread,
     /// Lower raw scores are better. The lowest raw score is mapped to the maximum score, and the highest to `lowest / highest` of the
     /// maximum. A negative raw score becomes 0.
@@ -204,7 +206,7 @@ pub struct Reserve {
 /// The result of a PostFilter plugin, which tries to make an unschedulable pod fit by preempting pods or by deallocating a ResourceClaim.
 #[derive(Default)]
 pub struct PostFilterResult {
-    /// The text that is appended to the message which says why the pod fits on no node. It may be empty.
+    /// The text that a PostFilter plugin appends to the scheduler's message about why the pod fits on no node. It may be empty.
     pub message: String,
     /// The node that the pod is nominated for.
     pub nominated: Option<String>,

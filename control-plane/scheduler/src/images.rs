@@ -20,7 +20,7 @@ fn of(node: &Node) -> impl Iterator<Item = (&String, i64)> {
 }
 
 impl Images {
-    /// Updates the index for a node that was added, changed or removed.
+    /// Updates the index of the container images on each node, after the node `id` was added, changed or removed.
     pub fn change(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
         if old
             .into_iter()

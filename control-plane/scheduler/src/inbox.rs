@@ -21,14 +21,14 @@ pub struct Inbox<S> {
     /// Notified when a change is sent to the inbox. The thread that owns the state waits on it, instead of on the condition variable
     /// `arrived`, when it also has to await another future.
     sent: Notify,
-    /// Notified each time that the state is locked through `current`, after the queued changes have been applied.
+    /// Notified each time that the method `current` has locked the inbox's state and applied the queued changes to it.
     taken: Notify,
 }
 
 struct Mail<S> {
     updates: Vec<Update<S>>,
-    /// Whether any update was sent since the thread that owns the state last waited for updates. It stays true even if the sender has
-    /// already applied the update itself.
+    /// Whether an update was sent to the inbox since the thread that owns the inbox's state last waited for updates. It stays true even if
+    /// the sender has already applied the update itself.
     is_new: bool,
 }
 

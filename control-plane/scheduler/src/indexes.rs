@@ -23,7 +23,7 @@ const GROUPS_LIMIT: usize = 1024;
 pub struct Group {
     /// The pairs of namespaces and label selector that define this group of pods. A pod must match all of them. There is at least one pair.
     pub terms: Vec<(Scope, Selector)>,
-    /// Whether terminating pods are included in the group.
+    /// Whether terminating pods count as members of this group of pods that label selectors define.
     pub with_terminating: bool,
 }
 
@@ -42,7 +42,8 @@ impl Selects for Group {
     }
 }
 
-/// The incrementally updated indexes of topology domains, pod counts and affinity terms across the cluster.
+/// The scheduler's cluster-wide indexes of topology domains, of pod counts per selector, and of pod affinity terms. They are updated
+/// incrementally.
 #[derive(Debug, Default)]
 pub struct Indexes {
     pub topologies: HashMap<String, Arc<Topology>>,
@@ -81,7 +82,8 @@ impl Indexes {
         self.groups.insert(group, counts);
     }
 
-    /// Updates the counts for a pod that was added to the node (`by` 1) or removed from it (`by` -1).
+    /// Updates the scheduler's per-node counts of matching pods and of affinity terms. `by` is 1 if `pod` was added to `node`, and -1 if it
+    /// was removed.
     pub fn count(&mut self, pod: &PodInfo, node: NodeId, by: i64) {
         self.groups
             .add_selected(pod.labels(), node, by, |group| group.contains(pod));

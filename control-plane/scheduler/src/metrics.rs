@@ -16,7 +16,7 @@ use crate::queue::Waiting;
 use crate::scheduler::Shared;
 
 const SECONDS: [f64; 15] = exponential_buckets(0.001, 2.0);
-/// The values of the metric label `attempts`.
+/// The values of the label `attempts` in the scheduler's metrics, which says how many attempts it took to schedule a pod.
 const TRIES: [&str; 15] = [
     "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15+",
 ];

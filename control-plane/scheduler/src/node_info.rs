@@ -31,7 +31,8 @@ pub struct NodeInfo {
     /// The Node object, or `None` while only the node's pods are known.
     pub node: Option<Arc<Node>>,
     pub pods: HashMap<ObjectKey, Arc<PodInfo>>,
-    /// For a trial copy, the pods added (1) or removed (-1) compared with the real node. `None` for the real node.
+    /// If this is a copy of a node on which the scheduler tentatively adds or removes pods, the pods that were added (1) or removed (-1).
+    /// It is `None` for the real node.
     changes: Option<Vec<(i64, Arc<PodInfo>)>>,
 }
 

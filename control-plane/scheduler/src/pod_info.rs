@@ -34,8 +34,8 @@ pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 pub struct PodInfo {
     pub key: ObjectKey,
     pub uid: String,
-    /// The Pod object. Once the pod is bound, this copy is reduced to its PersistentVolumeClaim and disk volumes, which are kept because
-    /// they affect the scheduling of other pods.
+    /// The Pod object. Once the pod is bound, this copy keeps only the volumes that affect the scheduling of other pods:
+    /// PersistentVolumeClaims and in-tree disks.
     pub pod: Arc<Pod>,
     pub generation: Option<i64>,
     labels: Arc<Labels>,
@@ -52,7 +52,7 @@ pub struct PodInfo {
     pub near: Vec<Term>,
     /// The pod's required anti-affinity terms.
     pub anti_affinity: Vec<Term>,
-    /// The pod's affinity and anti-affinity terms that affect the scores of other pods, with their weights.
+    /// The pod's affinity and anti-affinity terms that affect how nodes are scored for other pods, each with its weight.
     pub weighted_terms: Vec<WeightedTerm>,
     pub spread: Vec<Constraint>,
     /// The time when the pod started on its node. It can be set after the `PodInfo` is built, because no other field depends on it.

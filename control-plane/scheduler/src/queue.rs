@@ -25,7 +25,7 @@ const EARLY_PAUSE: Duration = Duration::from_millis(10);
 /// The backoff settings for pods whose scheduling attempt failed.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
-    /// The backoff after the first attempt. It doubles with each further attempt.
+    /// The backoff after a pod's first failed scheduling attempt. It doubles with each further attempt.
     pub first: Duration,
     pub longest: Duration,
 }

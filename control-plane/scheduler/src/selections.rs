@@ -10,7 +10,7 @@ use foldhash::HashMap;
 use crate::selector::Selector;
 use crate::topology::{NodeId, Topology};
 
-/// The number of pods on each node. Nodes without such pods have no entry.
+/// The number of pods on each node that match a pod selector or have a certain affinity term. A node whose count is zero has no entry.
 #[derive(Clone, Debug, Default)]
 pub struct Counts(HashMap<NodeId, i64>);
 
@@ -53,7 +53,7 @@ pub trait Selects: Clone + Eq + Hash {
 struct Entry<K> {
     key: K,
     counts: Arc<Counts>,
-    /// When the selection was last used, for evicting the least recently used.
+    /// The logical time at which this selector's pod counts were last used, so that the least recently used entry can be evicted.
     used: u64,
 }
 
@@ -127,7 +127,7 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Removes the least recently used selection.
+    /// Removes the least recently used pod selector, together with its pod counts.
     pub fn remove_oldest(&mut self) {
         let entries = self.entries.iter().flatten();
         let oldest = entries.min_by_key(|entry| entry.used);
@@ -151,8 +151,8 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Adds `by` to the pod count of `node` in each selection that selects a pod with these labels. `selects` is called with a selection's
-    /// key, and returns whether it selects the pod.
+    /// Adds `by` to the pod count of `node` for each pod selector in this set that matches a pod with these `labels`. `selects` is called
+    /// with the selectors that may match, and returns whether one does.
     pub fn add_selected(
         &mut self,
         labels: &Labels,

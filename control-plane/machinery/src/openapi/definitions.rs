@@ -23,8 +23,8 @@ pub(super) enum Dialect {
 pub(super) struct Writer<'a> {
     schema: &'a Schema,
     dialect: Dialect,
-    /// The document's group and version. Shared definitions (DeleteOptions) list only the kinds of this group version and of the core
-    /// group.
+    /// The API group and version that the OpenAPI document describes. Definitions that many groups share, such as DeleteOptions, list only
+    /// the kinds of this group version and of the core group.
     group_version: Option<(&'a str, &'a str)>,
     descriptions: Descriptions,
 }

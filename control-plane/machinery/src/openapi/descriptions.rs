@@ -12,7 +12,7 @@ static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 /// The OpenAPI descriptions of the built-in types and their fields, for the Kubernetes version that this process serves.
 pub(super) struct Descriptions {
     text: String,
-    /// The position of each definition's first line, by definition name.
+    /// For each OpenAPI definition, by name, the byte offset in `text` at which its descriptions begin.
     definitions: HashMap<String, usize>,
 }
 
@@ -64,7 +64,7 @@ impl Descriptions {
     }
 }
 
-/// One definition's descriptions.
+/// The OpenAPI descriptions of one API type and of its fields.
 #[derive(Default)]
 pub(super) struct DefinitionText {
     pub(super) own: Option<String>,

@@ -65,14 +65,14 @@ struct PathItem {
 struct Subject<'a> {
     kind: &'a Kind,
     version: GroupVersion<'a>,
-    /// The group, version and kind of the operation's body.
+    /// The group, version and kind of the object in the OpenAPI operation's request or response body.
     body: (&'a str, &'a str, &'a str),
     subresource: &'a str,
     namespaced: bool,
 }
 
 impl Subject<'_> {
-    /// The part of an operation's id that names the resource.
+    /// Returns the part of an OpenAPI `operationId` that names the resource, such as `NamespacedPodStatus`, followed by `suffix`.
     fn id(&self, suffix: &str) -> String {
         let scope = if self.namespaced { "Namespaced" } else { "" };
         let subresource = if self.subresource.is_empty() {

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-/// A parameter: its name (in braces for a path parameter), JSON type, location and description.
+/// One parameter of OpenAPI operations: its name (in braces for a path parameter), its JSON type, its location (such as `path`) and its
+/// description.
 type Row = (&'static str, &'static str, &'static str, &'static str);
 
 const ROWS: &[Row] = &[

@@ -64,7 +64,7 @@ impl Message {
     }
 }
 
-/// Returns a message whose only field is `inner`.
+/// Returns a protobuf message that holds only `inner`, as the field with the number `field`.
 fn wrap(field: u64, inner: Message) -> Message {
     let mut out = Message::default();
     out.message(field, inner);

@@ -7,7 +7,8 @@ use json_patch::PatchOperation;
 use json_patch::jsonptr::{Pointer, PointerBuf};
 use serde_json::Value;
 
-/// Returns the operation with negative indices converted to count from the start. Indices before the start are kept, and rejected later.
+/// Returns the JSON patch operation with its negative list indices converted to indices that count from the start of the list. An index
+/// that points before the start is left unchanged, so that the operation fails when it is applied.
 pub(super) fn resolved<'o>(
     object: &Value,
     operation: &'o PatchOperation,
@@ -40,8 +41,9 @@ pub(super) fn resolved<'o>(
     Cow::Owned(operation)
 }
 
-/// Returns `path` with its negative list indices replaced by indices that count from the start. An index in the last position refers to the
-/// list as it is after the patch operation. `growth` returns the number of items that the operation adds to that list.
+/// Returns the JSON patch `path` with its negative list indices replaced by indices that count from the start of the list. If the path ends
+/// in such an index, it refers to the list as it will be after the patch operation. `growth` returns the number of items that the operation
+/// adds to that list.
 fn resolve(object: &Value, path: &Pointer, growth: impl Fn(&Pointer) -> usize) -> PointerBuf {
     let mut resolved = PointerBuf::new();
     let mut within = Some(object);

@@ -22,7 +22,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Counts an operation that is about to be applied to `object`. Paths that do not exist cost nothing here.
+    /// Adds the cost of a JSON patch operation, in bytes copied and values moved, to the patch's totals. Call it before the operation is
+    /// applied to `object`. An operation on a path that does not exist costs nothing.
     ///
     /// # Errors
     ///

@@ -107,7 +107,8 @@ fn entries(
     }
 }
 
-/// Writes a list wrapped in its own message, with the items as field number 1.
+/// Writes the JSON list `json` as the protobuf field `number`. The list is wrapped in a message of its own, in which the items are the
+/// repeated field 1.
 fn wrapped_list(schema: &Schema, number: u16, ty: Type, json: Option<&Json<'_>>, out: &mut Writer) {
     let end = out.len();
     if let (Type::List(list), Some(Json::List(items))) = (ty, json) {
@@ -119,7 +120,8 @@ fn wrapped_list(schema: &Schema, number: u16, ty: Type, json: Option<&Json<'_>>,
     out.close(number, end);
 }
 
-/// Writes one value as a field. Writes nothing and returns `false` if the value does not fit its type.
+/// Writes `json` to `out` as the protobuf field with this `number`. Writes nothing and returns `false` if the value does not fit the type
+/// `ty`.
 fn value(schema: &Schema, number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
     match (ty, json) {
         (Type::String, Json::Text(text)) => out.field(number, text.as_str().as_bytes()),
@@ -222,7 +224,8 @@ fn time(number: u16, ty: Type, text: &str, out: &mut Writer) -> bool {
     true
 }
 
-/// Writes a value of a free-form type, either as raw JSON bytes or as one of the two alternatives of a union.
+/// Writes the protobuf form of a value whose type is free-form in JSON. The value is written either as raw JSON bytes or, if the type is a
+/// union, as one of its two alternatives.
 fn any(
     schema: &Schema,
     definition: &Definition,

@@ -10,18 +10,21 @@ use crate::schema::{Schema, TypeId};
 use crate::table::{ListMeta, META_V1};
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
-/// The last bytes of every envelope: its content encoding and content type, which are always empty.
+/// The last bytes of every `runtime.Unknown` envelope around a protobuf object. They encode its content encoding and content type, which
+/// are always empty.
 const TAIL: [u8; 4] = [0x1a, 0, 0x22, 0];
-/// The tag of length-delimited field 2, which holds a list's items and an envelope's content.
+/// The protobuf tag of a length-delimited field with the number 2. That field holds the items in a list message, and the object in a
+/// `runtime.Unknown` envelope.
 const SECOND: u8 = 0x12;
 
 /// An object in protobuf form as clients get it, with the locations of its parts.
 #[derive(Clone, Debug, Default)]
 pub struct ProtobufObject {
     bytes: Bytes,
-    /// The offset of the object's message within its envelope.
+    /// The offset at which the object's protobuf message begins within `bytes`, which also holds the envelope around that message.
     message: usize,
-    /// The length of the message's first field, the metadata, which is all that `PartialObjectMetadata` shows.
+    /// The length in bytes of the first field of the object's protobuf message. That field is the object's metadata, which is all that a
+    /// `PartialObjectMetadata` response needs.
     metadata: usize,
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::schema::{Definition, DefinitionForm, Form, Type, decode};
 
-/// The golden files that are skipped because they hold no regular API object.
+/// The API groups whose golden files the protobuf tests skip, because those files hold no regular API objects.
 const SKIPPED: [&str; 3] = [
     "admission.k8s.io",
     "imagepolicy.k8s.io",

@@ -246,8 +246,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Prepends `step` to the paths of the unknown and empty fields that were found while decoding a child value. `unknown` and `empty` are
-    /// the lengths that the decoder's two lists of such fields had before that child.
+    /// Prepends `step` to the paths of the unknown fields and the empty fields that were found while decoding one child value. The decoder
+    /// collects such paths in two lists. `unknown` and `empty` are the lengths of those lists before the child was decoded.
     fn within(&mut self, (unknown, empty): (usize, usize), step: impl FnOnce() -> Step) {
         let (unknown, empty) = (&mut self.unknown[unknown..], &mut self.empty[empty..]);
         if unknown.is_empty() && empty.is_empty() {

@@ -15,14 +15,16 @@ pub(super) const MAX_EMPTY_FIELDS: usize = 100;
 /// The location of an empty list or map that decoding removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EmptyField {
-    /// The path to the field, the innermost step first, because it is built as the recursion returns.
+    /// The path to the empty field, with the innermost step first. It is in that order because the recursive decoder adds each parent as it
+    /// returns.
     path: Vec<Step>,
     is_list: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// A field name or map key. It is shared by all paths below it, because a map key may be long.
+    /// A path step that is a field name or a map key. All paths that pass through the step share this string, because a map key may be
+    /// long.
     Name(Arc<str>),
     Index(usize),
 }

@@ -21,7 +21,7 @@ use crate::status::{MAX_PATH_BYTES, shown};
 /// The maximum number of duplicate or unknown fields reported for one document, as in upstream's decoder.
 pub(super) const MAX_STRICT_ERRORS: usize = 100;
 
-/// A parsed document.
+/// A parsed JSON document, with the paths of the fields that occurred more than once in it.
 #[derive(Debug)]
 pub struct ParsedJson {
     pub value: Value,
@@ -77,7 +77,8 @@ fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error
     })
 }
 
-/// The number of members that are buffered before a map is allocated, so that most maps never have to grow.
+/// The number of members of a JSON object that the parser buffers before it allocates the object's map, so that most maps never have to
+/// grow.
 const INITIAL_MEMBERS: usize = 16;
 
 /// The state for building a JSON value while recording duplicate fields.
@@ -108,8 +109,8 @@ impl Builder {
         Ok(Some((key, value)))
     }
 
-    /// Records a duplicate key of the JSON object that is being parsed. That object's entries in `duplicates` begin at index `first`, and a
-    /// key is recorded there only once.
+    /// Adds `key` to `duplicates`, because the JSON object that is being parsed has that key more than once. The entries for this object
+    /// begin at the index `first`, and `key` is not added if it is already among them.
     fn repeated(&mut self, key: &str, first: usize) {
         if self.duplicates.len() < MAX_STRICT_ERRORS {
             let path = shown(key, MAX_PATH_BYTES);

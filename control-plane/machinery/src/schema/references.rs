@@ -27,7 +27,7 @@ const FIELD_NAMES: [(&str, Referent); 6] = [
     ("persistentVolumeClaim", Referent::PersistentVolumeClaim),
     ("claim", Referent::PersistentVolumeClaim),
 ];
-/// The reference types that can refer to any kind of object. The name of the field that holds one determines the kind.
+/// The names of the API types that can refer to an object of any kind. The kind is derived from the name of the field that has such a type.
 const PLAIN_REFERENCES: [&str; 2] = ["LocalObjectReference", "ObjectReference"];
 /// The schema types whose fields name other objects but are not treated as references to them, so that they grant no access to those
 /// objects. These types only record in a pod's status what a ResourceClaim was used for, and anyone who may write the pod's status can set
@@ -42,10 +42,10 @@ pub struct References(Box<[Step]>);
 #[derive(Debug)]
 struct Step {
     field: &'static str,
-    /// The sibling field that holds the namespace of the referenced object, if there is one.
+    /// If this field names another object, the sibling field that holds that object's namespace. It is `None` if there is no such field.
     namespace: Option<&'static str>,
-    /// Whether the field is a map. If so, references are searched for in each of the map's values, and its keys are not treated as field
-    /// names.
+    /// Whether the field is a map. If so, the search for references to other objects continues in each of the map's values, and the map's
+    /// keys are not treated as field names.
     is_map: bool,
     /// The nested fields that hold, or lead to, the name of a referenced object, sorted by field name. Empty if this field itself holds
     /// such a name.
@@ -61,7 +61,8 @@ pub struct Reference<'a, 't> {
     last_step: Option<&'t PathStep<'a, 't>>,
 }
 
-/// One step of the path to a reference: a field and its value, or for a list the element that was visited.
+/// One step on the path from an object's root to a field that names another object. It holds a field and its value, or, if the field is a
+/// list, the element that the path goes through.
 #[derive(Debug)]
 struct PathStep<'a, 't> {
     field: &'static str,
@@ -70,7 +71,8 @@ struct PathStep<'a, 't> {
 }
 
 impl<'a> Reference<'a, '_> {
-    /// Returns the fields that lead to the reference, the innermost first, each with its value (for a list, the visited element).
+    /// Returns the fields on the path from the object's root to this reference to another object, the innermost first. Each field comes
+    /// with its value, or, if it is a list, with the element that the path goes through.
     pub fn path_steps(&self) -> impl Iterator<Item = (&'static str, &'a Value)> {
         std::iter::successors(self.last_step, |last_step| last_step.parent)
             .map(|p| (p.field, p.value))

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::versions::all_lines;
 
-/// Inflates and parses the compiled-in table.
+/// Decompresses the schema table that is compiled into the binary, and parses it into the schema of the Kubernetes `version`.
 pub(super) fn load(compressed: &[u8], version: KubernetesVersion) -> Schema {
     let mut text = String::new();
     flate2::read::GzDecoder::new(compressed)
@@ -42,7 +42,7 @@ struct Builder {
     lists: Vec<List>,
     maps: Vec<Map>,
     kinds: Vec<(DefinitionKind, TypeId)>,
-    /// Index of the definition that stands for an untyped object.
+    /// The index of the definition of `RawExtension`, which is the type of the fields that the schema table marks as an untyped object.
     raw: u32,
 }
 

@@ -12,7 +12,7 @@ use super::SelectorError;
 use crate::kind::{FieldRef, Kind, SelectableField};
 use crate::meta::ObjectExt;
 
-/// One condition on a field.
+/// One term of a field selector, such as `spec.nodeName=n1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldTerm {
     pub label: String,

@@ -9,7 +9,7 @@ use super::{LabelLookup, SelectorError};
 use crate::names::{label_value_errors, qualified_name_errors};
 use crate::status::{FieldError, FieldErrors, FieldPath, aggregate_message};
 
-/// One condition on a label.
+/// One requirement of a label selector, such as `tier in (a,b)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Requirement {
     key: String,

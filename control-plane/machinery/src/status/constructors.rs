@@ -10,7 +10,8 @@ use super::{FieldError, Reason, Status, StatusCause, StatusDetails, aggregate_me
 pub const OBJECT_MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
-/// Upstream's `GroupResource`/`GroupKind` text: `deployments.apps`, or `pods` in the core group.
+/// Formats a resource or kind with its API group as upstream's `GroupResource` and `GroupKind` do: `deployments.apps`, or just `pods` in
+/// the core group.
 fn qualified(group: &str, name: &str) -> String {
     if group.is_empty() {
         name.to_owned()

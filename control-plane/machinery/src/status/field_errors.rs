@@ -10,7 +10,7 @@ use super::{FieldError, FieldErrorType};
 /// The response contains each error twice.
 const MAX_REPORTED_BYTES: usize = 256 * 1024;
 
-/// A list of errors that stops growing when it is long enough; its last entry then says that there are more.
+/// The validation errors of one object. The list stops growing at a size limit, and its last entry then says that there are more errors.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct FieldErrors {
     errors: Vec<FieldError>,

@@ -15,7 +15,7 @@ pub struct DeniedRequest<'a> {
     pub subresource: &'a str,
     pub namespace: &'a str,
     pub name: &'a str,
-    /// URL path, used when `resource` is empty.
+    /// The URL path of the denied request. The error message uses it if `resource` is empty.
     pub path: &'a str,
 }
 

@@ -34,7 +34,8 @@ pub enum StrategicMergeError {
 }
 
 impl StrategicMergeError {
-    /// Returns the HTTP status with which upstream responds: 400, 422, or 500 for errors that it does not classify.
+    /// Returns the HTTP status with which upstream responds to this strategic merge patch error: 400, 422, or 500 for errors that it does
+    /// not classify.
     pub fn http_status(&self) -> u16 {
         match self {
             Self::PrimitiveList | Self::RetainKeys | Self::SetElementOrder => 400,

@@ -28,7 +28,7 @@ pub(super) fn key(value: &Value) -> Option<Key> {
     }
 }
 
-/// The position of each element's key in the list that defines the order.
+/// The order that a strategic merge gives to a list, as a map from each element's key to the element's position.
 pub(super) type Ranks = HashMap<Key, usize>;
 
 /// How the elements of a list are identified: by their own value or by a merge key.
@@ -141,7 +141,8 @@ fn sort_by_rank(list: &mut Vec<(Option<usize>, Value)>) {
 }
 
 impl Merger<'_> {
-    /// Merges the lists for which the patch has a `$setElementOrder` and takes them out of the patch.
+    /// Merges into `original` each list for which the strategic merge `patch` has a `$setElementOrder` directive, and removes the list and
+    /// the directive from `patch`.
     pub(super) fn ordered_lists(
         &self,
         original: &mut Object,
@@ -208,7 +209,8 @@ impl Merger<'_> {
 }
 
 impl Elements<'_> {
-    /// Checks that the patch's elements appear in the `order` list, in the same order.
+    /// Checks that the elements of a list in a strategic merge patch also appear in `order`, its `$setElementOrder` directive, and in the
+    /// same order.
     fn check_order(self, patch: &[Value], order: &[Value]) -> Result<(), StrategicMergeError> {
         if patch.is_empty() || order.is_empty() {
             return Ok(());

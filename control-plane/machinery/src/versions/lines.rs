@@ -1,11 +1,12 @@
-//! Reads the generated tables that hold several versions of Kubernetes.
+//! Reads the generated text tables, such as the schema table, each of which describes several versions of Kubernetes.
 //!
-//! A line that begins with `>=37 ` holds from that minor version on, one that begins with `<=36 ` up to that version, and one with both for
-//! the versions between them. Every other line holds for all versions.
+//! A line that begins with `>=37 ` applies from that minor version on, one that begins with `<=36 ` up to that version, and one with both
+//! to the versions between them. Every other line applies to all versions.
 
 use features::KubernetesVersion;
 
-/// Returns each line of `table` without its version bounds (`>=` and `<=`), together with whether `version` is within those bounds.
+/// Returns each line of the generated text `table`, together with whether the line applies to the Kubernetes version `version`. A line may
+/// begin with version bounds such as `>=37` or `<=36`, which are removed from the result.
 pub(crate) fn all_lines(
     table: &str,
     version: KubernetesVersion,

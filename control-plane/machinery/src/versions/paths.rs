@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use crate::lookup::{member, member_mut};
 use crate::schema::{Definition, Schema, Type, TypeId};
 
-/// The names of the struct fields that upstream removes entirely if dropping one of their own fields leaves them empty.
+/// The names of the struct fields that upstream removes entirely when they become empty because a nested field was dropped for its disabled
+/// feature gate.
 const REMOVED_IF_EMPTIED: [&str; 1] = ["lifecycle"];
 
 /// A function that selects fields of a schema definition. It returns the name of each selected field, with a value of the type `L` that the
@@ -20,10 +21,11 @@ pub(super) struct FieldPaths<L>(Vec<(&'static str, Step<L>)>);
 #[derive(Debug)]
 enum Step<L> {
     Selected(L),
-    /// The path continues into a field that holds a struct or a list of structs. This variant holds the remaining parts of the paths,
-    /// relative to that struct.
+    /// The paths to the selected fields continue inside this field, which holds a struct or a list of structs. The variant holds the rest
+    /// of those paths, relative to that struct.
     Struct(FieldPaths<L>),
-    /// A step into a field that holds a map of structs.
+    /// The paths to the selected fields continue inside this field, which holds a map of structs. The variant holds the rest of those
+    /// paths, relative to each struct in the map.
     Map(FieldPaths<L>),
 }
 
@@ -68,8 +70,8 @@ impl<L: Copy> FieldPaths<L> {
         Self(steps)
     }
 
-    /// Follows these paths in `value`. For each field at the end of a path that is set, calls `found` with the tag that was attached to
-    /// that field.
+    /// Calls `found` for each field of `value` that one of these field paths leads to, if that field is set. `found` receives the tag of
+    /// type `L` that the path carries.
     pub(super) fn find(&self, value: &Value, found: &mut impl FnMut(L)) {
         let holder = match value {
             Value::Object(holder) => holder,
@@ -89,7 +91,7 @@ impl<L: Copy> FieldPaths<L> {
         }
     }
 
-    /// Removes selected fields from `value`. Each path in `self` leads to a field and carries a tag of the type `L`. The field is removed
+    /// Removes from `value` the fields that these field paths lead to. Each path carries a tag of type `L`, and its field is removed only
     /// if `removes` returns true for that tag.
     pub(super) fn remove(&self, value: &mut Value, removes: &impl Fn(L) -> bool) {
         let holder = match value {

@@ -28,7 +28,7 @@ const GROUPS_WITH_CEL: [&str; 3] = [
     "apiextensions.k8s.io",
     "resource.k8s.io",
 ];
-/// The endings of the paths of fields that hold CEL.
+/// The suffixes by which a field's path shows that the field holds a CEL expression.
 const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 
 /// Returns the paths of the object's fields that would not work under `features`. A field does not work if that Kubernetes version lacks
@@ -190,8 +190,8 @@ fn is_implied(holder: &str, name: &str, value: &Value) -> bool {
     REPORTS.contains(&(holder, name)) || DEFAULTS.contains(&(holder, name, &value.to_string()))
 }
 
-/// The system-set fields of a later Kubernetes version that stored objects of one type may still hold after the cluster's version was
-/// lowered.
+/// The fields that stored objects of one type may still hold after the cluster's Kubernetes version was lowered. Kubernetes components set
+/// them under the later version, and the current version does not know them.
 #[derive(Debug, Default)]
 pub struct StaleFields(FieldPaths<()>);
 

@@ -57,7 +57,8 @@ unsafe impl GlobalAlloc for Counting {
 pub struct Memory {
     /// The maximum number of bytes that were allocated at one time, not counting those that were allocated before the measurement.
     pub peak: usize,
-    /// The total bytes allocated, whether freed or not, as a measure of the work done.
+    /// The total number of bytes that the measured code allocated, including those that it freed again. It serves as a measure of the work
+    /// done.
     pub taken: usize,
 }
 

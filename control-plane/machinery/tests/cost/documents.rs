@@ -1,7 +1,7 @@
 //! Documents designed to make a small request expensive. Each generator returns a stored object and a request's document for it.
 
-/// A generator of expensive documents: its name, its initial size, and a function from a size to the stored object and the request's
-/// document.
+/// A generator of test input that is expensive to process. It consists of a name, an initial size, and a function that builds a stored
+/// object and a request body for a given size.
 pub type Document = (&'static str, usize, fn(usize) -> [String; 2]);
 
 pub const DOCUMENTS: &[Document] = &[

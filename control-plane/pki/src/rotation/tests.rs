@@ -38,7 +38,7 @@ fn step(pki: &Pki, dir: &Path, what: Rotated, step: RotationStep) -> Result<(), 
     Ok(())
 }
 
-/// Whether a client that trusts only this CA accepts the server.
+/// Returns whether a client that trusts only `ca` accepts the API server's certificate in `dir`.
 fn believes(ca: &Der, dir: &Path) -> bool {
     let shown = chain(&files::read(&dir.join("apiserver.crt")).expect("a certificate"));
     let roots = ReloadableCaVerifier::new(std::slice::from_ref(ca)).expect("roots");

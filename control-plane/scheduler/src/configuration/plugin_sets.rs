@@ -39,8 +39,8 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("DefaultBinder", "bind"),
 ];
 
-/// The names of additional plugins that upstream's scheduler has. This scheduler implements only some of them, and uses this list to
-/// recognize the rest as unimplemented.
+/// The names of some plugins of upstream's scheduler. If a configuration names one of them and this scheduler does not implement it, the
+/// plugin is recognized as unimplemented instead of unknown.
 const UPSTREAM_PLUGINS: &[&str] = &[
     "GangScheduling",
     "NodeVolumeLimits",
@@ -51,7 +51,7 @@ const UPSTREAM_PLUGINS: &[&str] = &[
     "VolumeZone",
 ];
 
-/// Whether this scheduler has the plugin.
+/// Returns whether this scheduler implements the plugin called `name`.
 pub fn exists(name: &str) -> bool {
     FILTERS.iter().any(|row| row.name == name)
         || SCORES.iter().any(|row| row.name == name)

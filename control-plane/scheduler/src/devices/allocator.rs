@@ -31,7 +31,7 @@ const POD_LIMIT: usize = 512;
 /// The number of search steps that the device allocator is granted for each second of `filterTimeout`. The number is deliberately low,
 /// because other pods wait during the search: this many steps actually take far less than a second.
 const STEPS_PER_SECOND: f64 = 500_000.0;
-/// The number of search steps between two checks of the deadline.
+/// The number of steps that the device allocator's search takes between two checks of its deadline.
 const STEPS_PER_CLOCK_READ: u64 = 4096;
 
 /// The reason why the device search was aborted. The pod is then not scheduled to any node.

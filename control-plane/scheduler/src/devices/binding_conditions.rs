@@ -9,7 +9,7 @@ use api_client::devices::{allocated_devices, allocation};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::jiff::Timestamp;
 
-/// Whether a pod may be bound with a claim's devices.
+/// The state of the binding conditions of a ResourceClaim's devices, which decides whether the pod that uses them may be bound yet.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BindingState {
     Ready,

@@ -25,8 +25,8 @@ pub type WriteLock = Arc<tokio::sync::Mutex<()>>;
 pub struct Sent(Arc<AtomicU64>);
 
 impl Sent {
-    /// Records the resourceVersion of `claim`, on which the scheduler's next write of an allocation is based. It must be called before that
-    /// request is sent.
+    /// Records the resourceVersion of `claim`, on which the scheduler's next write of the claim's allocation is conditional. Call this
+    /// before sending that write.
     pub fn on_top_of(&self, claim: &ResourceClaim) {
         self.0.store(version(claim), Ordering::SeqCst);
     }
@@ -54,12 +54,13 @@ struct InFlight {
     sent: Sent,
 }
 
-/// The ResourceClaims as the informer shows them, together with the allocations that are in flight.
+/// The ResourceClaims as the informer shows them, together with the device allocations that the scheduler has made but that the informer
+/// does not show yet.
 #[derive(Debug, Default)]
 pub struct Claims {
     stored: BTreeMap<ObjectKey, (Arc<ResourceClaim>, WriteLock)>,
     in_flight: HashMap<ObjectKey, InFlight>,
-    /// The device usage of both the stored and the in-flight allocations.
+    /// The devices that are in use, counting both the allocations stored in ResourceClaims and those that the scheduler is still writing.
     pub usage: Usage,
 }
 
@@ -81,7 +82,7 @@ impl Claims {
         stored.map(|(_, lock)| lock.clone()).unwrap_or_default()
     }
 
-    /// Returns the claim's allocation, whether it is stored or in flight.
+    /// Returns the device allocation of a ResourceClaim: the one that the scheduler has made and is still writing, or else the stored one.
     pub fn held(&self, key: &ObjectKey) -> Option<&AllocationResult> {
         let in_flight = self.in_flight.get(key).map(|write| &write.allocation);
         in_flight.or_else(|| allocation(self.get(key)?))
@@ -116,7 +117,8 @@ impl Claims {
         self.end_flight(key);
     }
 
-    /// Records an allocation as in flight, so that no other claim gets its devices.
+    /// Records a device allocation for the ResourceClaim `key` before it is written to the API, so that no other claim gets the same
+    /// devices.
     pub fn assume(&mut self, key: ObjectKey, pod_uid: &str, allocation: AllocationResult) -> Sent {
         self.end_flight(&key);
         self.usage.count(Some(&allocation), 1);
@@ -130,7 +132,8 @@ impl Claims {
         sent
     }
 
-    /// Frees the pod's in-flight allocations that can no longer be committed. Call it when no more writes will be sent for the pod.
+    /// Frees the devices that were tentatively allocated to the pod's ResourceClaims, unless the write of such an allocation may still be
+    /// committed. Call it when no more writes will be sent for the pod.
     pub fn release(&mut self, pod_uid: &str) {
         let own = self
             .in_flight

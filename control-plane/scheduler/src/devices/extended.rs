@@ -20,7 +20,7 @@ const PREFIX_LIMIT: usize = 58;
 /// The mappings from each container's extended resources to the claim requests that serve them.
 pub type Mappings = Vec<ContainerExtendedResourceRequest>;
 
-/// Returns the name prefix of the pod's claims for extended resources.
+/// Returns the name prefix of the ResourceClaims that the scheduler creates for the pod's extended resource requests.
 pub fn name_prefix(pod: &Pod) -> String {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut prefix = format!("{name}-extended-resources-");

@@ -27,7 +27,8 @@ pub type PoolId = (String, String);
 #[derive(Debug, Default)]
 pub struct Inventory {
     pools: HashMap<PoolId, Pool>,
-    /// For each node, its pools and the number of their slices that name the node. Slices that name no node are under the empty name.
+    /// For each node name, the device pools that have ResourceSlices with that `nodeName`, and the number of those slices. Slices without a
+    /// `nodeName` are counted under the empty name.
     by_node: HashMap<String, BTreeMap<PoolId, usize>>,
     classes: HashMap<String, Arc<DeviceClass>>,
     by_extended_name: HashMap<String, Arc<DeviceClass>>,
@@ -52,7 +53,7 @@ pub enum PoolState {
     },
     /// The driver has not yet published all ResourceSlices of the pool.
     Incomplete,
-    /// The pool has duplicate names, or devices that consume counters that do not exist.
+    /// The device pool has two devices or two counter sets with the same name, or a device that consumes a counter that does not exist.
     Invalid,
 }
 
@@ -128,7 +129,7 @@ impl Slice {
 }
 
 impl Pool {
-    /// The slices of the newest generation, by name.
+    /// Returns the ResourceSlices of this device pool's newest generation, sorted by name.
     fn current(&self) -> impl Iterator<Item = &Slice> {
         let slices = self.slices.values();
         slices.filter(|slice| slice.spec().pool.generation == self.generation)
@@ -205,7 +206,7 @@ impl Pool {
     }
 }
 
-/// Returns a slice's pool, its node name (empty if it has none) and its own name.
+/// Returns the ID of a ResourceSlice's pool, the name of its node (empty if it has none), and the slice's own name.
 fn place(slice: &ResourceSlice) -> (PoolId, String, String) {
     let spec = &slice.spec;
     (

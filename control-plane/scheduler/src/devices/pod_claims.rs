@@ -38,8 +38,8 @@ pub struct PodClaims<'a> {
 /// The allocations that a pod's unallocated claims would get on a node.
 pub struct Fit {
     pub allocations: Vec<(Arc<ResourceClaim>, AllocationResult)>,
-    /// The mappings from the containers' extended resources to the claim requests that serve them. If this is set, the last of the pod's
-    /// claims is the ResourceClaim for those resources, which has yet to be created.
+    /// For each extended resource of the pod's containers, the device request that serves it. If this is set, the last claim in
+    /// `allocations` is the ResourceClaim for those resources, which has yet to be created.
     pub mappings: Option<Mappings>,
 }
 
@@ -55,7 +55,7 @@ impl From<AllocationError> for Unfit {
     }
 }
 
-/// Returns whether all claims that are generated from templates for the pod exist.
+/// Returns whether every ResourceClaim that must be generated for the pod from a ResourceClaimTemplate exists.
 pub fn are_generated(pod: &PodInfo, devices: &Devices) -> bool {
     pod_claims(&pod.pod)
         .iter()
@@ -249,7 +249,8 @@ impl<'a> PodClaims<'a> {
 }
 
 impl Fit {
-    /// Returns a score that is higher the earlier the chosen alternatives are in their `firstAvailable` lists.
+    /// Scores these device allocations by how well they meet the claims' preferences. The score is higher if the subrequests that got
+    /// devices come earlier in their `firstAvailable` lists.
     pub fn preference(&self) -> i64 {
         let of_claim = |(claim, allocation): &(Arc<ResourceClaim>, AllocationResult)| -> i64 {
             let is_chosen = |wanted: &Wanted<'_>| {

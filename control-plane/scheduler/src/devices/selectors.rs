@@ -17,7 +17,8 @@ use super::usage::amount;
 /// The maximum number of CEL device selector expressions in a cache. It applies to the cache of compiled programs, and to each
 /// ResourceSlice's cache of evaluation results. A cache that would exceed it is cleared.
 const EXPRESSIONS_LIMIT: usize = 64;
-/// The fixed cost, in search steps, of evaluating an expression for one device.
+/// The number of steps that evaluating a CEL selector expression for one device always takes from the device allocator's search budget.
+/// That budget limits the work of finding devices for a pod.
 const STEPS_PER_DEVICE: u64 = 20;
 /// The number of steps that parsing and type-checking one byte of a CEL selector expression takes from the device allocator's search
 /// budget. That budget limits the work of finding devices for a pod.

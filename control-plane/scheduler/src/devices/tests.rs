@@ -116,7 +116,7 @@ fn merged(mut value: Value, change: Value) -> Value {
     value
 }
 
-/// Builds a device request for the class `gpu`, modified by `change`.
+/// Builds a ResourceClaim's device request for the DeviceClass `gpu`, with the fields in `change` merged into its `exactly`.
 fn exactly(name: &str, change: Value) -> Value {
     json!({"name": name, "exactly": merged(json!({"deviceClassName": "gpu"}), change)})
 }
@@ -131,7 +131,7 @@ fn pod(name: &str, claims: &[&str], change: Value) -> Arc<PodInfo> {
     Arc::new(PodInfo::new(object(merged(pod, change))))
 }
 
-/// A scheduler with the nodes `a` and `b` and the class `gpu`.
+/// A test scheduler whose cluster has the nodes `a` and `b` and the DeviceClass `gpu`.
 struct World {
     state: State,
     api: Arc<Api>,
@@ -184,7 +184,8 @@ impl World {
         self.wake(events);
     }
 
-    /// Adds a ResourceSlice. By default it is the only slice of a pool with the same name, on the node `a`.
+    /// Adds a ResourceSlice to the test's cluster. By default it is on the node `a`, and is the only slice of a pool that is also called
+    /// `name`. `change` is merged into that default spec.
     fn slice(&mut self, name: &str, change: Value) {
         let pool = json!({"name": name, "generation": 1, "resourceSliceCount": 1});
         let spec = merged(

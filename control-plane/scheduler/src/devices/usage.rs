@@ -33,7 +33,7 @@ impl Usage {
         self.0.get(pool)
     }
 
-    /// Adds an allocation to the usage (`sign` 1) or removes it (`sign` -1).
+    /// Counts the devices of a ResourceClaim's `allocation` as in use (`sign` 1), or stops counting them (`sign` -1).
     pub fn count(&mut self, allocation: Option<&AllocationResult>, sign: i64) {
         let results = allocation.into_iter().flat_map(allocated_devices);
         for result in results.filter(|result| result.admin_access != Some(true)) {

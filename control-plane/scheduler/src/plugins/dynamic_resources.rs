@@ -29,7 +29,8 @@ pub fn pre_enqueue(cluster: &Cluster, pod: &PodInfo) -> bool {
     are_generated(pod, &cluster.devices)
 }
 
-/// Returns a function that fits the pod's claims on a node. All its calls share one budget of search steps.
+/// Returns a function that checks whether a node can satisfy the pod's ResourceClaims, and finds devices for them there. All calls of that
+/// function share one budget of search steps.
 fn fitter<'a>(
     claims: &'a PodClaims<'_>,
     args: &'a Args,
@@ -140,8 +141,8 @@ pub fn reserve(
     })))
 }
 
-/// Releases the pod's in-flight allocations. Allocations that were already written stay: the pod's next attempt uses or deallocates them,
-/// or the controller does once the pod is gone.
+/// Releases the devices that were allocated for the pod but not yet written to its ResourceClaims. Allocations that were already written
+/// stay. The pod's next scheduling attempt uses or deallocates them, or the ResourceClaim controller deallocates them once the pod is gone.
 pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
     cluster.devices.claims.release(&pod.uid);
 }

@@ -8,9 +8,10 @@ use crate::framework::{Cycle, MAX_SCORE, NodeScore, since};
 use crate::node_info::NodeInfo;
 
 const MEBIBYTE: i64 = 1 << 20;
-/// The total image size below which a node gets the lowest score.
+/// The threshold for the total size of a pod's images that are already on a node. Below it, the ImageLocality plugin gives the node the
+/// lowest score.
 const MIN_THRESHOLD: i64 = 23 * MEBIBYTE;
-/// The image size per container above which the score no longer increases.
+/// The total size of a pod's images on a node, per container of the pod, above which the node's ImageLocality score no longer increases.
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MEBIBYTE;
 
 pub fn score<'a>(

@@ -30,7 +30,8 @@ impl Domains {
         Self { topology, pods }
     }
 
-    /// Returns the number of matching pods in the node's domain, or `None` if the node lacks the topology label.
+    /// Returns the number of pods that match a pod affinity term in the topology domain of `node`, or `None` if the node lacks the term's
+    /// topology label.
     fn state(&self, node: &NodeInfo) -> Option<i64> {
         Some(self.pods[self.topology.domain(node.id)?])
     }
@@ -40,8 +41,8 @@ impl Domains {
 struct PreFilterState<'a> {
     pod: &'a PodInfo,
     cluster: &'a Cluster,
-    /// One entry for each of the pod's required affinity terms. An entry counts, in each of that term's topology domains, the existing pods
-    /// that match all of the required terms.
+    /// For each required affinity term of the incoming pod, the number of existing pods in each of the term's topology domains. An existing
+    /// pod is counted only if it matches all of the required terms.
     near: Vec<Domains>,
     /// For each required anti-affinity term, the number of matching pods in each topology domain.
     far: Vec<Domains>,

@@ -78,7 +78,8 @@ impl<'a> ConstraintState<'a> {
         }
     }
 
-    /// Returns whether the pods on this node count towards the constraint.
+    /// Returns whether the pods on `node` count towards this topology spread constraint of `pod`, according to the constraint's node
+    /// affinity and taint policies.
     fn includes(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
         (!self.constraint.honors_affinity || node_affinity::suits(pod, node))
             && (!self.constraint.honors_taints || taint_toleration::suits(pod, node))
@@ -91,10 +92,12 @@ impl<'a> ConstraintState<'a> {
     }
 }
 
-/// The number of matching pods in each domain of a hard constraint, or `None` for a domain without an eligible node.
+/// The number of matching pods in each topology domain of a `DoNotSchedule` spread constraint. It is `None` for a domain without an
+/// eligible node.
 type Domains = Vec<Option<i64>>;
 
-/// Returns a predicate that says whether a node's pods count towards the constraint at index `at`.
+/// Returns a predicate that says whether a node's pods count towards the topology spread constraint `known[at]`. If `all_labels` is set, a
+/// node counts only if it has the topology labels of all constraints in `known`.
 fn included(
     known: &[ConstraintState<'_>],
     at: usize,

@@ -69,7 +69,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     }))
 }
 
-/// The zones and regions of all volumes that the pod's claims have.
+/// Returns the zone and region labels of all PersistentVolumes that are bound to the pod's claims.
 fn topologies<'a>(
     pod: &'a PodInfo,
     storage: &'a Storage,

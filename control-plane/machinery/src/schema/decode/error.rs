@@ -12,12 +12,12 @@ use crate::status::go_quote;
 pub enum DecodeError {
     #[error("json: cannot unmarshal {value} into Go {location} of type {go_type}")]
     Mismatch {
-        /// A description of the value that was found, such as `string`, `number 1.5` or `object`.
+        /// A description of the JSON value that has the wrong type, such as `string`, `number 1.5` or `object`.
         value: String,
         go_type: String,
         location: Location,
     },
-    /// A quantity, time or base64 text that does not parse.
+    /// A string could not be parsed as the quantity, time or base64 data that its field requires. Holds the error message.
     #[error("{0}")]
     Text(String),
 }
@@ -102,13 +102,13 @@ pub enum StrictError {
     Unknown(String),
     #[error("duplicate field {}", go_quote(.0))]
     Duplicate(String),
-    /// The duplicate keys of a YAML document, one line for each.
+    /// A YAML document has duplicate keys. Holds one line of the error message for each of them.
     #[error("yaml: unmarshal errors:{}", .0.iter().map(|line| format!("\n  {line}")).collect::<String>())]
     Yaml(Vec<String>),
 }
 
 impl StrictError {
-    /// Returns the warnings for a client that does not ask for strict validation.
+    /// Returns this unknown-field or duplicate-field error as warnings, for a client that did not ask for strict field validation.
     pub fn warnings(&self) -> Vec<String> {
         match self {
             Self::Yaml(lines) => lines.clone(),

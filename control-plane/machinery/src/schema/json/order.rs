@@ -13,7 +13,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use super::{MAX_PATH_BYTES, shown};
 use crate::schema::StrictError;
 
-/// Sorts the errors by the position in `document` that causes each.
+/// Sorts the errors about unknown and duplicate fields by where those fields occur in the JSON `document`.
 pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
     let unknown = |error: &StrictError| matches!(error, StrictError::Unknown(_));
     if errors.iter().all(unknown) || !errors.iter().any(unknown) {
@@ -46,10 +46,12 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 
 #[derive(Default)]
 struct Positions {
-    /// The unknown-field and duplicate-field errors whose position in the JSON document has not been found yet, as indexes into the list of
-    /// errors. Each key is a field's path and the number of its occurrence, because a duplicate field appears twice at the same path.
+    /// The errors about unknown and duplicate fields that have not been located in the JSON document yet. Each value is an index into the
+    /// list of errors. Each key is a field's path and which occurrence of that path is meant, because a duplicate field appears twice at
+    /// the same path.
     expected: HashMap<(String, u8), usize>,
-    /// For each error, by index, its rank when the errors are sorted by their position in the document.
+    /// For each strict decoding error, by its index, the position that it gets when the errors are sorted by where they occur in the JSON
+    /// document.
     order: Vec<usize>,
     found: usize,
 }

@@ -27,7 +27,7 @@ pub type CounterId<'a> = (&'a PoolId, &'a str, &'a str);
 
 /// A device request of a claim, with its alternatives in order of preference.
 pub struct Request<'a> {
-    /// The index of the claim that the request belongs to.
+    /// The index of this device request's ResourceClaim among the claims that are being allocated.
     pub claim: usize,
     pub alternatives: Vec<Alternative<'a>>,
 }
@@ -47,7 +47,7 @@ pub struct Wanted<'a> {
     /// The name of the entry in the claim's `requests` that this request comes from. For a subrequest in `firstAvailable`, it is the name
     /// of the enclosing request.
     parent: &'a str,
-    /// The full name: `REQUEST` or `REQUEST/SUBREQUEST`.
+    /// The full name of the device request within its ResourceClaim: `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,
     pub class: &'a str,
     /// The number of devices requested, or `None` for all matching devices.
@@ -86,7 +86,8 @@ impl<'a> Wanted<'a> {
         exactly.chain(listed).collect()
     }
 
-    /// Returns whether the `requests` list of a constraint or configuration includes this request. An empty list includes all.
+    /// Returns whether this device request is named in `names`, the `requests` list of a ResourceClaim's constraint or device
+    /// configuration. An empty list stands for all requests.
     pub fn is_among(&self, names: Option<&[String]>) -> bool {
         let names = names.unwrap_or_default();
         names.is_empty()
@@ -107,8 +108,8 @@ pub struct Alternative<'a> {
     /// The number of devices to allocate, which is at least 1.
     pub count: usize,
     pub candidates: Vec<Candidate<'a>>,
-    /// The error of a selector whose evaluation failed for a device. The list of candidates ends before that device, so the error matters
-    /// only if the candidates are not enough.
+    /// The error from evaluating one of the request's CEL selectors for a device, if that failed. The list of candidate devices ends before
+    /// that device, so the error matters only if the listed candidates are not enough.
     pub error: Option<AllocationError>,
 }
 
@@ -131,7 +132,8 @@ pub struct Constrained<'a> {
 /// The result of checking whether a device can be allocated for a device request.
 enum Suits<'a> {
     Yes(Candidate<'a>),
-    /// The request selects the device, but the device is not available.
+    /// The device matches the request's selectors but cannot be allocated, for example because it is already in use or has a taint that the
+    /// request does not tolerate.
     Unavailable,
     No,
 }

@@ -9,7 +9,7 @@ use k8s_openapi::api::resource::v1::{
 
 use crate::devices::usage::{DeviceUsage, amount};
 
-/// An amount that a request consumes of a device capacity or of a shared counter.
+/// An amount that a ResourceClaim's request would consume from one capacity of a device, or from a counter that several devices share.
 #[derive(Clone, Copy, Debug)]
 pub struct Draw<K> {
     pub of: K,
@@ -48,7 +48,8 @@ pub fn draws<'a>(
     draws.collect()
 }
 
-/// Returns whether two names mean the same capacity. A name without a domain has the driver's name as its domain.
+/// Returns whether two names refer to the same capacity of a device. From Kubernetes 1.37 on, a name without a domain has the name of the
+/// device's `driver` as its domain.
 fn is_same_name(driver: &str, one: &str, other: &str) -> bool {
     let is_short_for = |short: &str, full: &str| full.split_once('/') == Some((driver, short));
     one == other
@@ -56,7 +57,8 @@ fn is_same_name(driver: &str, one: &str, other: &str) -> bool {
             && crate::framework::since(features::KubernetesVersion::V1_37)
 }
 
-/// Rounds the requested amount up to a value that the capacity's policy allows. Returns `None` if it allows no value that large.
+/// Rounds the amount that a request `asked` of a device's capacity up to a value that the capacity's `requestPolicy` allows. Returns `None`
+/// if the policy allows no value that large.
 fn consumed(asked: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
     let policy = capacity.request_policy.as_ref();
     let Some(asked) = asked else {

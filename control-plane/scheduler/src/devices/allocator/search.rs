@@ -92,7 +92,8 @@ fn exclusive_devices(request: &Request<'_>) -> Option<HashSet<*const Device>> {
 }
 
 impl<'a> Search<'a> {
-    /// Returns whether the request at index `at` and all later requests can be satisfied.
+    /// Continues the search for devices with the request at index `at`. Returns whether devices were found for it and for all later
+    /// requests.
     fn request(&mut self, at: usize) -> Result<bool, AllocationError> {
         let Some(request) = self.requests.get(at) else {
             return Ok(true);
@@ -144,8 +145,8 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Tries to allocate the device `candidate` for one alternative of a request of the claim with the index `claim`. Returns `None` if
-    /// that is incompatible with the devices that the search has already chosen.
+    /// Tries to allocate the device `candidate` for `alternative`, which is one way to satisfy a ResourceClaim's request. `claim` is the
+    /// index of that ResourceClaim. Returns `None` if the device is incompatible with those that the search has already chosen.
     fn pick(
         &self,
         claim: usize,
@@ -190,8 +191,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns whether each amount that `draws` would consume is still available, after the amounts that the `earlier` allocations consume of
-/// the same capacity.
+/// Returns whether every device capacity or shared counter has enough left for the amounts in `draws`, after subtracting the amounts that
+/// the `earlier` allocations consume from it.
 fn fit<'a, K, I>(draws: &[Draw<K>], earlier: impl Fn() -> I) -> bool
 where
     K: PartialEq + 'a,

@@ -13,14 +13,14 @@ const CAPACITY: i64 = 3;
 enum Step {
     /// The scheduler tries to schedule a new pod that uses the claim with this index.
     Decide(usize),
-    /// Runs the pre-bind tasks of the placed pod that the index selects. With `Some`, the status write times out, and the value says
-    /// whether it is committed anyway.
+    /// A step of the randomized test that runs the pre-bind tasks of one pod that has been assigned to a node. The number selects the pod.
+    /// If the second value is `Some`, the write of the ResourceClaim's status times out, and the flag says whether it is committed anyway.
     Write(usize, Option<bool>),
     /// A pod that was assigned to a node is deleted before its pre-bind tasks run. The number selects the pod.
     Cancel(usize),
     /// The test yields, so that the scheduler's pending rollback tasks run.
     Settle,
-    /// The informer delivers this many pending changes.
+    /// A step of the randomized test in which the informer delivers this many pending changes to the scheduler.
     See(usize),
     /// The ResourceClaim controller deallocates a claim.
     Deallocate(usize),
@@ -162,7 +162,8 @@ type Device = (i64, i64);
 /// A device request in the test's reference model: the number of devices, and the lowest NUMA node that the request accepts.
 type Request = (usize, i64);
 
-/// Returns whether the assignment `given`, which maps each device to a request index or to none, satisfies the claim.
+/// Returns whether the assignment `given` satisfies the `requests` and the `constraint` of a test claim. For each of the `devices`, `given`
+/// holds the index of the request that gets it, or `None`.
 fn serves(
     devices: &[Device],
     requests: &[Request],

@@ -17,7 +17,7 @@ use crate::filters::{Diagnosis, Filters};
 use crate::framework::{Cycle, PostFilterResult, TaskError};
 use crate::pod_info::PodInfo;
 
-/// The delay before a write that the API server rejected is retried.
+/// The delay before the scheduler retries a deallocation of a ResourceClaim whose write the API server rejected.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub fn post_filter<'a>(
@@ -83,8 +83,8 @@ pub fn post_filter<'a>(
     }
 }
 
-/// Returns the claim without the pod's reservation, and deallocated if no other reservation remains. Returns `None` if that changes
-/// nothing.
+/// Returns a copy of the ResourceClaim that is no longer reserved for the pod. The copy is also deallocated if it has no other reservation.
+/// Returns `None` if there is nothing to change.
 fn given_up(claim: &ResourceClaim, pod: &PodInfo) -> Option<ResourceClaim> {
     if !consumers(claim).is_empty() && !is_reserved_for(claim, &pod.pod) {
         return None;

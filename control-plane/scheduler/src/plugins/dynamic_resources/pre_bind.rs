@@ -19,7 +19,7 @@ use crate::pod_info::PodInfo;
 
 /// The maximum number of attempts to reserve a claim while other writers cause conflicts.
 const CONFLICTS_LIMIT: usize = 8;
-/// The interval at which the informer's claims are polled while a driver attaches devices.
+/// The interval at which the scheduler checks a pod's ResourceClaims in the informer while it waits for a driver to attach their devices.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delays, in seconds, between attempts to roll back a device allocation when it is unknown whether its write succeeded.
 const SETTLE_BACKOFF: [u64; 9] = [1, 2, 5, 10, 30, 60, 120, 300, 600];
@@ -68,8 +68,8 @@ pub struct Binding {
     /// The claims that are already allocated and need only a reservation.
     pub allocated: Vec<(Arc<ResourceClaim>, WriteLock)>,
     pub allocations: Vec<Allocation>,
-    /// The mappings from the containers' extended resources to device requests. They are set if the last entry of `allocations` is for
-    /// extended resources.
+    /// For each extended resource of the pod's containers, the device request that serves it. This is set only if the last entry of
+    /// `allocations` is the ResourceClaim for those resources.
     pub mappings: Option<Vec<ContainerExtendedResourceRequest>>,
 }
 
@@ -127,8 +127,8 @@ fn is_unchanged(before: &ResourceClaim, now: &ResourceClaim) -> Result<(), PreBi
     }
 }
 
-/// Reserves the claim for the pod. It reads the claim first even if the informer shows the reservation, because the claim may have been
-/// deallocated since.
+/// Adds the pod to the `status.reservedFor` of an allocated ResourceClaim. It reads the claim from the API first, even if the informer
+/// already shows that reservation, because the claim may have been deallocated since.
 async fn reserve(
     client: &Client,
     pod: &Pod,
@@ -185,8 +185,9 @@ impl Allocation {
     }
 }
 
-/// A guard that removes the claim's finalizer again if writing the allocation failed, timed out or was cancelled. Either that removal or
-/// the allocation gives the claim a new resourceVersion, after which the scheduler no longer treats the allocation as in flight.
+/// A guard that removes the finalizer that the scheduler added to a ResourceClaim, if the write of the claim's allocation failed, timed out
+/// or was cancelled. Whichever of the two writes is committed gives the claim a new resourceVersion. Once the scheduler sees that version,
+/// it stops treating the allocation as pending.
 struct Unsettled(Option<(Client, ResourceClaim)>);
 
 impl Drop for Unsettled {

@@ -23,7 +23,8 @@ pub struct Binding {
     pub node: String,
     /// Each claim with the existing volume chosen for it, or `None` if one is to be provisioned.
     pub found: Vec<(PersistentVolumeClaim, Option<PersistentVolume>)>,
-    /// Notified when the claims, the node or the pod have changed, so that progress is checked again.
+    /// Notified when the pod, its node or its PersistentVolumeClaims have changed, so that the scheduler checks again whether the pod's
+    /// volumes are bound.
     pub changed: Arc<Notify>,
 }
 

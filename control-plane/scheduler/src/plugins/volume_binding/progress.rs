@@ -8,15 +8,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// The current state of a claim's binding, as the API shows it.
 pub struct Progress<'a> {
     pub claim: Option<&'a PersistentVolumeClaim>,
-    /// The volume that was given to the claim, or that the claim names.
+    /// The PersistentVolume that the scheduler chose for the claim, or that the claim names in `spec.volumeName`.
     pub volume: Option<&'a PersistentVolume>,
     pub node: &'a Node,
-    /// The resourceVersion that the scheduler wrote. An older version of the object does not reflect the binding's outcome.
+    /// The resourceVersion that resulted from the scheduler's write to the volume or claim. Older versions of that object cannot show
+    /// whether the volume binding succeeded.
     pub written: u64,
 }
 
 impl Progress<'_> {
-    /// Returns whether the claim is bound to the pre-existing volume with that name.
+    /// Returns whether the binding of `claim` to the pre-existing PersistentVolume `volume`, which the scheduler chose for it, has
+    /// completed.
     pub fn is_given(&self, claim: &ObjectKey, volume: &str) -> Result<bool, String> {
         let missing =
             |kind: &str, name: &str| format!("failed to check binding: {kind} {name:?} not found");
@@ -37,7 +39,8 @@ impl Progress<'_> {
         Ok(is_bound(claim))
     }
 
-    /// Returns whether the claim is bound to a newly provisioned volume.
+    /// Returns whether the dynamic provisioning that the scheduler requested for `claim` has completed, so that the claim is bound to its
+    /// new volume.
     pub fn is_made(&self, claim: &ObjectKey) -> Result<bool, String> {
         let now = self.claim.ok_or_else(|| {
             let claim = claim.to_string();
