@@ -53,7 +53,7 @@ pub struct EnrollConfig {
     pub further_ips: Vec<IpAddr>,
     /// The agent's directory, `DATA_DIR/agent`.
     pub agent_dir: PathBuf,
-    /// The health registry in which the node reports what it waits for.
+    /// The agent's health checks, through which the node reports what it is waiting for while it joins the cluster.
     pub health: Health,
 }
 
@@ -104,7 +104,7 @@ pub enum EnrollError {
         "this node has no certificate of the cluster yet, so it needs a token: --token, from `xebec token create`"
     )]
     NoToken,
-    /// The directory holds another node's certificates.
+    /// The agent's directory holds certificates that were issued to a node with another name.
     #[error(
         "{} belongs to the node {found:?}, not {expected:?}: use that --node-name, or remove the directory and give a token",
         directory.display()
@@ -123,7 +123,7 @@ pub enum EnrollError {
     /// The value of `--server` is not a valid address.
     #[error("--server: {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
-    /// The request did not get through, or the cluster cannot handle it now.
+    /// The node's certificate request did not reach the cluster, or the cluster cannot handle it now.
     #[error("the cluster cannot accept a certificate request now: {0}")]
     Unavailable(String),
     /// Another machine has the node's name.
@@ -159,10 +159,10 @@ pub enum EnrollError {
     /// The server's `cluster-info` cannot be used.
     #[error("{server} gives no usable cluster information: {reason}")]
     ClusterInfo { server: String, reason: String },
-    /// The API rejected the request.
+    /// The API server rejected a request that the node made to join the cluster.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
-    /// The token is not one of the cluster's.
+    /// The cluster does not know the join token, because it is wrong, was deleted or has expired.
     #[error(
         "the cluster does not know this token: it is wrong, was deleted or has expired; make a new one with `xebec token create`"
     )]
@@ -190,7 +190,7 @@ pub enum EnrollError {
 }
 
 impl EnrollError {
-    /// Whether the same attempt may succeed later.
+    /// Returns whether this error is temporary, so that joining the cluster may succeed if it is retried unchanged.
     fn is_transient(&self) -> bool {
         matches!(
             self,

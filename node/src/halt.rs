@@ -15,7 +15,7 @@ use node_runtime::logs;
 
 /// The names of the files that record the cluster DNS addresses that the agent has assigned to the loopback device.
 const DNS_ADDRESSES: [&str; 2] = ["cluster-dns", "cluster-dns-secondary"];
-/// The cluster DNS address to assume if no file records it, as with the first release.
+/// The cluster DNS address that `xebec halt` assumes if the agent has not recorded one in a file. Xebec's first release recorded none.
 const DEFAULT_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 /// The relative path of containerd's metadata database. The file contains the ids of containerd's pods and containers, and the names of
 /// their network namespaces.

@@ -31,7 +31,8 @@ use crate::reconnect;
 /// The advice for an error that [`is_unavailable`] accepts. It is conditional, because a master whose disk is full sends the same status.
 pub const UNAVAILABLE_FIX: &str = "if the cluster has no quorum, start the other masters; `xebec status` on a master shows the cause";
 
-/// The timeout of a connection, DNS and TLS included, if the configuration has none. It is client-go's, and outlasts a dead DNS server.
+/// The default timeout for connecting to a master, including the DNS lookup and the TLS handshake. It is the same as in client-go, and is
+/// longer than the wait for a DNS server that does not respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time, from the first attempt of a request, after which a 503 or 504 is not retried. A number of retries is not enough of a limit,
 /// because a master without a leader holds each attempt for longer than an election takes.
@@ -61,8 +62,8 @@ pub fn master_client(config: &Config) -> kube::Result<Client> {
     })
 }
 
-/// Builds a client that uses `tls` in place of the certificates in `config`, and retries no request. It repeats a connection attempt whose
-/// error `is_repeated` accepts.
+/// Builds a client of a master that uses `tls` in place of the certificates in `config`. The client never retries a request, but it repeats
+/// a failed connection attempt if `is_repeated` returns true for the error.
 pub(crate) fn with_tls(
     config: &Config,
     tls: ClientConfig,
@@ -178,7 +179,8 @@ fn retrying(client: Client) -> Client {
     Client::new(service, namespace)
 }
 
-/// kube's retry policy for one request, limited to [`RETRY_WINDOW`]. A 429 is exempt, because a busy master queues a request for longer.
+/// The retry policy of the crate `kube` for one request, changed to stop retrying after [`RETRY_WINDOW`]. That limit does not apply to the
+/// status 429, because a busy master may queue a request for longer.
 #[derive(Clone)]
 struct RetryBriefly {
     policy: RetryPolicy,

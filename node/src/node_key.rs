@@ -64,7 +64,8 @@ impl NodeKey {
         hex::encode(self.0.public_key())
     }
 
-    /// The annotations that prove that a certificate request comes from this machine.
+    /// Signs a certificate request with the node's key. Returns the annotations, the public key and the signature, that prove that the
+    /// request comes from this machine.
     pub(crate) fn sign(&self, request: &[u8]) -> BTreeMap<String, String> {
         BTreeMap::from([
             (ANNOTATION.to_owned(), self.public()),

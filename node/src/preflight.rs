@@ -19,7 +19,7 @@ const OLDEST_KERNEL: [u32; 2] = [5, 6];
 /// A preflight check that failed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PreflightFailure {
-    /// Whether the node cannot run at all; otherwise it is a warning about one feature.
+    /// Whether this failed check keeps the node from running at all. If not, it is only a warning about one feature.
     pub is_fatal: bool,
     pub what: String,
     pub fix: String,
@@ -95,7 +95,7 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
     found
 }
 
-/// Checks the reservations and CPU settings against this machine, as the start of the agent does.
+/// Checks the node's resource reservations and CPU manager settings against this machine. The agent makes the same check when it starts.
 pub fn check_resources(
     kubelet: &KubeletConfig,
     is_master: bool,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The directory that log collectors read, with one link for each container, named after pod and container.
 pub const LINKS: &str = "/var/log/containers";
-/// Where the logs of all pods are, as every log collector expects.
+/// The directory that holds the logs of all pods. Log collectors expect this path.
 pub const LOG_ROOT: &str = "/var/log/pods";
 
 /// The directory of a pod's logs.

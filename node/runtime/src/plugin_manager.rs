@@ -40,7 +40,7 @@ pub struct PluginInfo {
     pub versions: Vec<String>,
 }
 
-/// Registers the plugins of one type.
+/// A handler that registers the kubelet plugins of one type, such as CSI drivers or device plugins.
 #[dyn_async]
 pub trait Handler: Send + Sync {
     /// Returns the plugin type that this handler accepts: `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
@@ -52,14 +52,15 @@ pub trait Handler: Send + Sync {
     ) -> Result<Box<dyn Registered>, HandlerError>;
 }
 
-/// A plugin that a handler has registered.
+/// A kubelet plugin, such as a CSI driver, that the handler for its plugin type has accepted and registered.
 #[dyn_async]
 pub trait Registered: Send + Sync {
     /// Runs for as long as the plugin's socket exists. If this method returns earlier, the plugin is deregistered and asked to register
     /// again.
     async fn run(&self);
 
-    /// Deregisters the plugin. This is not called when only the agent exits, so the cluster's information about the plugin stays.
+    /// Deregisters the kubelet plugin. It is not called when the agent exits while the plugin keeps running, so the cluster's information
+    /// about the plugin is kept then.
     async fn deregister(&self);
 }
 
@@ -136,7 +137,7 @@ impl PluginManager {
         }
     }
 
-    /// Registers the plugin, and deregisters it when its socket is gone.
+    /// Registers the kubelet plugin that listens on `socket`, and deregisters it when that socket is gone.
     async fn run_plugin(self, socket: PathBuf, gone: CancellationToken, stop: CancellationToken) {
         let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
         while !gone.is_cancelled() {

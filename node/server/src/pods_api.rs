@@ -142,7 +142,7 @@ fn snapshot(pods: &Pods) -> Snapshot {
     all
 }
 
-/// Sets the `Ready` condition to False in a pod status that the node has not verified since its start.
+/// Sets the pod's `Ready` condition to False. It is used for a pod whose status the agent has not verified since the agent started.
 fn mark_unverified(pod: &mut Pod) {
     let status = pod.status.get_or_insert_default();
     status.phase.get_or_insert_with(|| "Pending".into());

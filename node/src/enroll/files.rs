@@ -92,8 +92,8 @@ impl Files {
         self.pair("serving")
     }
 
-    /// Returns the paths of a certificate and its key. Both are in one file, so that a crash never leaves a certificate beside the key of
-    /// another.
+    /// Returns the paths of the node's certificate `name` and of its key, which are the same path. They share one file so that a crash
+    /// never leaves a certificate with the wrong key.
     fn pair(&self, name: &str) -> (PathBuf, PathBuf) {
         let path = self.directory.join(format!("{name}.pem"));
         (path.clone(), path)

@@ -18,7 +18,7 @@ pub(super) const RETRY: Duration = Duration::from_secs(3);
 /// The number of join attempts that reuse one join token before the pre-shared token is exchanged for a new one. The join token is reused
 /// because each exchange creates a Secret.
 const ATTEMPTS_PER_EXCHANGE: u32 = 20;
-/// The read timeout of connections while joining.
+/// The read timeout of the node's connections to a master while the node joins the cluster.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Enrolled {

@@ -25,7 +25,7 @@ const NAME_IN_USE: &str = "NodeNameInUse";
 /// How long a certificate signing request may wait for its certificate before a new request is made, as in the kubelet.
 const ISSUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15 * 60);
 
-/// What a certificate is for.
+/// Whether a node's certificate is a client certificate or a serving certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A client certificate, with which the node authenticates to the API.

@@ -17,7 +17,8 @@ use super::files::Files;
 use super::join::RETRY;
 use super::{EnrollError, Enrolled, PKI, SETTINGS};
 
-/// The key of the setting that holds the CAs to trust, in PEM. The CA that signs comes first.
+/// The key, in the ConfigMap of the cluster's settings, of the CA certificates that nodes must trust, in PEM. The CA that signs new
+/// certificates comes first.
 const CA_SETTING: &str = "cluster-ca";
 
 fn settings_in(map: &ConfigMap) -> Result<ClusterSettings, Invalid> {
@@ -103,8 +104,8 @@ impl Enrolled {
         }
     }
 
-    /// Saves the ConfigMap's CA and settings to the disk, and returns the settings. Returns `None` if they are invalid; the previous
-    /// settings then stay.
+    /// Saves the cluster's CA and its settings for agents from the ConfigMap `map` to the disk, and returns the settings. If the settings
+    /// are invalid, it keeps the previous ones and returns `None`.
     fn store(&self, map: &ConfigMap) -> Result<Option<ClusterSettings>, EnrollError> {
         if let Some(ca) = map.data.as_ref().and_then(|data| data.get(CA_SETTING))
             && self.files.replace_ca(ca)?

@@ -15,12 +15,12 @@ use crate::master_client::with_tls;
 pub struct TokenClient<'a> {
     /// The URL of any master, as `https://HOST:PORT`.
     pub server: &'a str,
-    /// The CA that the token names, in PEM.
+    /// The certificate of the cluster CA whose hash is in the join token, in PEM.
     pub ca: &'a str,
     /// The bootstrap token, as `ID.SECRET`.
     pub token: &'a str,
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The timeout after which a silent connection is closed.
+    /// How long the client waits for data from the master before it closes the connection.
     pub read_timeout: Duration,
 }
 

@@ -57,7 +57,7 @@ fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
     entries("/proc").filter_map(one).collect()
 }
 
-/// Returns the pids of the runtime's processes, followed by those of their descendants.
+/// Returns the pids of the container runtime's processes in `all`, followed by the pids of their descendants.
 fn family(all: &[ProcessInfo]) -> Vec<i32> {
     let mut found: Vec<i32> = all
         .iter()

@@ -17,7 +17,8 @@ const MIN_FREE_BYTES: u64 = 4 << 20;
 const MIN_FREE_INODES: u64 = 64;
 const FIX: &str = "delete pods, images or files on that filesystem, or enlarge it";
 
-/// Returns a description of what the disk at `path` is short of, if anything. The text stays the same while the amounts change.
+/// Returns a message if the disk at `path` has too few free bytes or inodes. The message names the threshold and not the free amount, so it
+/// stays the same while that amount changes.
 pub(super) fn shortage_at(hard: &Thresholds, path: &Path) -> Option<String> {
     shortage(hard, DiskSpace::of(path).ok()?)
 }

@@ -49,7 +49,7 @@ pub(crate) struct Heartbeat {
     pub(crate) machine: Machine,
     pub(crate) cri: Cri,
     pub(crate) recorder: Recorder,
-    /// The runtime's features, which this task keeps up to date.
+    /// The container runtime's optional features, which the task that updates the node's status keeps up to date.
     pub(crate) runtime_features: runtime_features::SharedFeatures,
     pub(crate) registration: watch::Receiver<Registration>,
     pub(crate) conditions: Conditions,
@@ -57,7 +57,7 @@ pub(crate) struct Heartbeat {
     pub(crate) volume_bytes: watch::Receiver<u64>,
 }
 
-/// The state that is kept from one status update to the next.
+/// The state that is kept from one update of the Node's status to the next.
 #[derive(Default)]
 struct Memory {
     /// The Node that the API server returned for the agent's last write. The watch of the Node may not show that write yet.
@@ -114,7 +114,8 @@ impl Heartbeat {
         }
     }
 
-    /// Computes the Node's status and writes it if necessary. Returns whether the node is Ready and the API has all of its status.
+    /// Computes the Node's status and writes it if necessary. Returns true if the node is Ready and no part of its status remains to be
+    /// written.
     async fn update(
         &self,
         seen: Arc<Node>,

@@ -8,7 +8,8 @@ use node_server::healthz::STARTUP;
 /// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable. The entry `proxy`
 /// also covers the checks whose names begin with `proxy-`.
 const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
-/// How long a required check may fail before the node is reported NotReady, since that takes all the node's pods out of their Services.
+/// How long a health check that is required for readiness may fail before the node is reported NotReady. The report is delayed because it
+/// takes all the node's pods out of their Services.
 const GRACE: Duration = Duration::from_secs(5);
 /// How long a health check that the node needs to be Ready may fail just after the agent has started, before the node is reported NotReady.
 /// It applies if the node's pods kept running while the agent was down.
@@ -17,7 +18,8 @@ const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// probe's 5 s, this makes the kubelet's 30 s.
 const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 
-/// The problems that keep the node from being Ready, each with its cause and fix.
+/// Selects those of the failing health checks in `problems` that keep the node from being Ready. Returns a message with the cause and the
+/// fix for each.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
     let counts = |check: &str| {
         let mut rests = REQUIRED_CHECKS
@@ -29,14 +31,15 @@ pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
     counted.map(Problem::to_string).collect()
 }
 
-/// The grace period that delays a change from Ready to NotReady.
+/// Tracks since when the node's health checks have been failing, in order to delay the change from Ready to NotReady by a grace period.
 #[derive(Debug, Default)]
 pub(super) struct Grace {
     failing_since: Option<Instant>,
 }
 
 impl Grace {
-    /// Returns whether the grace period still keeps a Ready Node from being reported NotReady.
+    /// Returns whether the node's health checks have been failing for less than their grace period, during which a Ready node is not
+    /// reported as NotReady.
     pub(super) fn covers(&mut self, failing: bool, problems: &[Problem], now: Instant) -> bool {
         if !failing {
             self.failing_since = None;

@@ -36,7 +36,7 @@ const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 const CLUSTER_ID: &str = "store-cluster-id";
 /// The annotation that tells a cloud controller manager which of the machine's addresses are its InternalIPs.
 const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
-/// The annotation without which Kubernetes' controller attaches no volume to the node.
+/// The Node annotation that enables the attach/detach controller for this node. Without it, that controller attaches no volume to the node.
 const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// The labels that are restored whenever somebody changes them. Most charts select nodes by them.
 const PLATFORM_LABELS: [&str; 2] = ["kubernetes.io/os", "kubernetes.io/arch"];
@@ -83,8 +83,8 @@ fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored
     }
 }
 
-/// The state with which the agent tells why its Node is missing: because the cluster was restored from a snapshot without it, or because it
-/// was deleted.
+/// What the agent remembers in order to determine why its Node object is missing. Either the cluster was restored from a snapshot without
+/// that Node, or somebody has deleted the Node.
 #[derive(Debug, Default)]
 struct Restores {
     /// The cluster id that the masters reported when the Node was last seen. Masters before version 0.3 report no cluster id.

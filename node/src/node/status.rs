@@ -58,9 +58,10 @@ pub(super) struct RuntimeView {
     pub(super) conditions: Vec<cri::RuntimeCondition>,
     pub(super) images: Vec<cri::Image>,
     pub(super) runtime_features: RuntimeFeatures,
-    /// The error, if the runtime does not respond.
+    /// The error from querying the container runtime, or `None` if it responds.
     pub(super) error: Option<String>,
-    /// The agent's own checks that keep the node from being Ready, with their fixes.
+    /// A message for each failing health check of the agent that keeps the node from being Ready. It includes advice on how to fix the
+    /// problem.
     pub(super) failed_checks: Vec<String>,
 }
 

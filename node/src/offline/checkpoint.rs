@@ -26,7 +26,8 @@ use super::{Offline, PERIOD, keys};
 /// How often the checkpoint files are compared with the offline store even if nothing has changed. Failed reads and writes are retried at
 /// this interval too.
 const RESYNC_PERIOD: Duration = Duration::from_secs(15);
-/// The maximum number of bytes that are stored in `/run`, which the container runtime needs too.
+/// The maximum number of bytes that the offline checkpoint may store in `/run`. It is limited because the container runtime needs space
+/// there too.
 const MAX_VOLATILE_BYTES: usize = 16 << 20;
 const DURABLE_FOLDER: &str = "offline";
 const FIX: &str = "check --offline-key-file, and the free space in the data directory";
@@ -44,7 +45,8 @@ fn volatile_path(config: &AgentConfig) -> PathBuf {
     node_runtime::containerd::volatile_dir(&config.data_dir).join("xebec-offline")
 }
 
-/// Removes the checkpoint files that a run with other flags has stored, since nothing keeps them up to date.
+/// Removes the files for offline operation that the agent saved when it ran with other flags, and that it does not keep up to date with the
+/// current flags.
 pub(super) fn remove_unused(config: &AgentConfig) {
     let is_durable = config.offline_key_file.is_some();
     let durable = (!is_durable).then(|| durable_path(config));
@@ -60,7 +62,8 @@ pub(super) fn remove_unused(config: &AgentConfig) {
     }
 }
 
-/// Keeps the stored pods and objects saved until `stop`, and then saves them a last time.
+/// Keeps saving the node's pods and the API objects that they use to files, from which the pods can start without a master. When `stop` is
+/// cancelled, it saves them one last time.
 pub(super) async fn run(node: Offline, stop: CancellationToken) {
     let mut checkpoint = Checkpoint::new(node.clone());
     let work = async {

@@ -5,7 +5,7 @@ use node_core::objects::references;
 use node_core::spec;
 use node_offline::{Store, TRUST_BUNDLES};
 
-/// The key of the Node's labels, which the node affinity of a PersistentVolume is checked against.
+/// The key under which the node's offline store saves the Node's labels. The node affinity of PersistentVolumes is checked against them.
 pub(super) const NODE_LABELS: &str = "node-labels";
 /// The prefix of the keys under which the node's offline store saves pods. The pod's uid follows the prefix.
 pub(super) const PODS: &str = "pods/";

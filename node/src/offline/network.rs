@@ -1,4 +1,5 @@
-//! Tells the node's network about an outage, and about the addresses and the readiness of the node's pods during it.
+//! While no master is reachable, passes the addresses and the readiness of this node's pods to the node's networking, so that they stay
+//! endpoints of their Services.
 
 use std::time::Duration;
 

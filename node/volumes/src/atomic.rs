@@ -1,5 +1,5 @@
-//! Files that change all at once: a new directory is filled, then one symbolic link is renamed, as Kubernetes' containers expect
-//! (`..data`). A reader sees the old files or the new ones, never a mixture.
+//! Updates all files of a volume atomically. It fills a new directory, and then switches the symbolic link `..data` to it by a rename,
+//! which is the layout that containers expect in Kubernetes. A reader sees the old files or the new ones, never a mixture.
 //!
 //! Upstream: `pkg/volume/util/atomic_writer.go`.
 
@@ -10,22 +10,23 @@ use std::path::Path;
 
 use super::ownership;
 
-/// The name of the symbolic link to the current content, which is replaced atomically by a rename.
+/// The name of the symbolic link that points to the directory with a volume's current files. The link is replaced atomically by a rename.
 const DATA: &str = "..data";
-/// The temporary name of the new link before it is renamed to `..data`.
+/// The temporary name of the symbolic link to a volume's new content. The link is then renamed to `..data`, which switches the content
+/// atomically.
 const DATA_NEW: &str = "..data_tmp";
 
 /// One file of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
     pub data: Vec<u8>,
-    /// Permission bits.
+    /// The file's permission bits.
     pub mode: u32,
     /// The uid of the file's owner, if that is not root.
     pub uid: Option<i64>,
 }
 
-/// Files by their path below the volume.
+/// The files of a volume, keyed by their paths relative to the volume's root.
 pub type Files = BTreeMap<String, File>;
 
 /// Atomically updates the volume at `target` to contain exactly `files`. Does nothing if it already does.

@@ -184,8 +184,8 @@ impl Claims {
         Ok(self.ready(pod, &record))
     }
 
-    /// Reconciles a volume that the pod already has. The volume counts as ready even if the driver fails now, so that a running pod
-    /// continues.
+    /// Brings a driver's volume that is already mounted for the pod up to date, for example by expanding it. The volume counts as ready
+    /// even if the driver fails now, so that a running pod continues.
     async fn reconcile(
         self: &Arc<Self>,
         pod: &Pod,

@@ -46,7 +46,7 @@ impl Size {
 #[derive(Default)]
 struct Content {
     files: Files,
-    /// When a token in the files must be renewed.
+    /// The time at which a service account token in the volume's files must be renewed.
     refresh_at: Option<Timestamp>,
     /// The private keys and certificates that the volume's files contain. Each comes with the index of the projected volume's source that
     /// it belongs to.
@@ -62,7 +62,7 @@ impl From<Files> for Content {
     }
 }
 
-/// Writes the volume's files, or brings them up to date.
+/// Sets up a volume whose files the agent generates, such as a ConfigMap or Secret volume. It writes the files, or brings them up to date.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let Request {
         volumes,

@@ -25,7 +25,7 @@ pub struct Capabilities {
     pub usage: bool,
     /// Whether the driver reports the health of a volume.
     pub condition: bool,
-    /// Whether an expanded volume also needs expansion on the node.
+    /// Whether the driver must be called on the node to finish the expansion of a volume.
     pub expand: bool,
     /// Whether the driver distinguishes a single writing pod from several pods on one node.
     pub(crate) single_writer: bool,
@@ -46,9 +46,9 @@ pub struct NodeInfo {
 /// The form in which a volume reaches a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessType {
-    /// A raw block device.
+    /// The volume is accessed as a raw block device.
     Block,
-    /// A mounted file system.
+    /// The volume is accessed as a mounted file system.
     Mount {
         /// The type of the file system; empty for the driver's default.
         fs_type: String,
@@ -69,7 +69,8 @@ pub enum AccessMode {
     ReadWriteOncePod,
 }
 
-/// A volume, and how it shall be used. Has no `Debug`, because it holds secrets.
+/// The parameters that are passed to a driver to identify a volume and to say how it is used. The type does not implement `Debug`, because
+/// it holds secrets.
 #[derive(Clone)]
 pub struct VolumeUse {
     /// The driver's own name for the volume (`volumeHandle`).
@@ -93,10 +94,10 @@ impl VolumeUse {
     }
 }
 
-/// Where a volume is published.
+/// The location at which a driver makes a volume available to a pod (publishes it, in CSI terms).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// Where the volume was staged, if the driver stages.
+    /// The path at which the volume is staged on the node, or `None` if its driver does not stage volumes.
     pub(crate) staging: Option<PathBuf>,
     /// The path that the driver creates: a mounted directory, or a device for `AccessType::Block`. Its parent exists.
     pub path: PathBuf,

@@ -19,9 +19,9 @@ const HUGE_PAGES: &str = "HugePages";
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Medium {
     Disk,
-    /// A tmpfs, with its size limit in bytes.
+    /// The emptyDir is backed by memory, as a tmpfs. The value is its size limit in bytes.
     Memory(Option<i64>),
-    /// Huge pages, with the page size in bytes.
+    /// The emptyDir is backed by huge pages. The value is the page size in bytes.
     HugePages(i64),
 }
 
@@ -78,7 +78,7 @@ fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
     }
 }
 
-/// Creates the directory, and mounts its medium.
+/// Sets up an emptyDir volume. It creates the directory and, for the media `Memory` and `HugePages`, mounts a file system on it.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.empty_dir.clone().unwrap_or_default();
     let medium = medium(request.pod, &source, request.node.memory_bytes)?;

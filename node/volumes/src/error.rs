@@ -133,7 +133,7 @@ pub(super) enum Failure {
     /// An error in setting up a volume. It is reported in a `MountVolume.SetUp failed` message, with the name that the volume has in the
     /// pod's spec.
     SetUp(OperationError),
-    /// A failure with a complete reason and message, which is reported unchanged.
+    /// A failure of a volume that already has the reason and the message for its Event. They are reported unchanged.
     Other {
         reason: &'static str,
         message: String,

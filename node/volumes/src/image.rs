@@ -33,7 +33,7 @@ const DIRECTORY: &str = "image-volumes";
 pub enum ImageSource {
     /// The agent has mounted the image on the node at this path.
     Mounted(PathBuf),
-    /// The runtime mounts the image itself.
+    /// The container runtime mounts the image volume itself, so the agent only passes it the image.
     Runtime(Box<cri::ImageSpec>),
 }
 
@@ -45,7 +45,8 @@ pub struct ImageVolume<'a> {
     pub image: &'a cri::Image,
     /// The image reference as it is written in the pod's spec.
     pub reference: &'a str,
-    /// Whether the pod has its own user namespace, in which case only the runtime can mount an image for it.
+    /// Whether the pod has its own user namespace. If so, the agent cannot mount the pod's image volumes and leaves that to the container
+    /// runtime.
     pub own_users: bool,
 }
 
@@ -110,7 +111,7 @@ impl ImageVolumes {
         Ok(ImageSource::Mounted(mount_point))
     }
 
-    /// The name of the snapshot with all of the image's layers.
+    /// Returns the name of the containerd snapshot that holds all layers of `image`.
     async fn top_layer(&self, image: &str) -> Result<String, OperationError> {
         let response = self.cri.image_details(image).await?;
         let details = response.info.get("info").map(String::as_str);

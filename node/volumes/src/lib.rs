@@ -221,7 +221,7 @@ impl Volumes {
         self.pods_dir.join(uid)
     }
 
-    /// The uids of pods that have a directory here.
+    /// Returns the uids of the pods that have a directory in the agent's `kubelet/pods`.
     pub fn known_pods(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.pods_dir)
             .into_iter()

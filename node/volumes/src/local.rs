@@ -78,7 +78,7 @@ pub struct ProvisionedVolume {
     pub ready: bool,
 }
 
-/// The volumes of this node. Cheap to clone.
+/// The local volumes that the agent provisions on this node's disks. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalVolumes {
     /// The local volumes in the directory that is currently configured for them. New volumes are created in that directory.
@@ -104,7 +104,7 @@ struct Node {
     space: Mutex<()>,
     /// One lock per volume, which is held during an operation on that volume.
     busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// Notified when the capacity has changed.
+    /// Notified when the node's capacity for local volumes has changed.
     changed: Arc<Notify>,
     kept: Arc<Kept>,
 }
@@ -282,7 +282,7 @@ impl Node {
         self.made(handle, description, true)
     }
 
-    /// Decides the description of a new volume: its size, its file system, and whether it uses a quota.
+    /// Chooses the metadata of a new local volume: its size, its file system, and whether it uses a quota.
     fn plan(&self, request: &VolumeRequest) -> Result<Description> {
         let (requested_type, claim) = (request.fs_type.as_str(), request.claim.clone());
         let suits =

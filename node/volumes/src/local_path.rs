@@ -21,7 +21,7 @@ const DEFAULT_FS_TYPE: &str = "ext4";
 /// The number of bytes at the start and at the end of a disk in which signatures, such as those of file systems, are stored.
 const SIGNATURE_BYTES: u64 = 2 << 20;
 
-/// The driver of `local` PersistentVolumes. A volume's context has its `path`.
+/// The built-in driver of `local` PersistentVolumes. It reads a volume's location from the key `path` of the CSI volume context.
 pub(super) struct LocalPath;
 
 #[dyn_async]
@@ -39,7 +39,7 @@ impl Driver for LocalPath {
         })
     }
 
-    /// Mounts a disk at the staging path. A directory needs no staging.
+    /// Stages a `local` PersistentVolume. A disk is mounted at the staging path, and a directory needs no staging.
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
         let (path, access_type) = (path(volume)?, volume.access_type.clone());
         let staging = staging.to_path_buf();
@@ -68,7 +68,8 @@ impl Driver for LocalPath {
         blocking(move || mounts::cleanup_mount_point(&path).map_err(Status::from)).await
     }
 
-    /// Grows the file system on a disk that the administrator has enlarged. A directory and a raw device need nothing.
+    /// Expands a `local` PersistentVolume by growing its file system, after the administrator has enlarged the disk. Does nothing for a
+    /// directory or a raw block device.
     async fn expand(&self, volume: &VolumeUse, target: &Target, _: i64) -> Result<i64> {
         let (path, staging) = (path(volume)?, target.staging.clone().unwrap_or_default());
         blocking(move || {

@@ -1,4 +1,5 @@
-//! NFS: a directory of a server, mounted for each pod that uses it. For PersistentVolumes and for volumes of pods.
+//! The built-in driver for NFS volumes, both PersistentVolumes and volumes that a pod defines inline. It mounts the server's directory
+//! separately for each pod that uses it.
 //!
 //! Upstream: `pkg/volume/nfs`.
 

@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 /// The number of bytes whose base64 encoding fills one PEM line of 64 characters.
 const LINE_BYTES: usize = 48;
 
-/// Returns each certificate of the text as one PEM block.
+/// Splits a PEM text into its certificates, and returns each one as a PEM block of its own.
 pub(crate) fn certificates(text: &str) -> impl Iterator<Item = String> {
     let parsed = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
     parsed.map(|der| {

@@ -186,7 +186,8 @@ impl PodCertificates {
         }
     }
 
-    /// Returns the credential that an earlier run of the agent saved. After a reboot, only the offline store can have it.
+    /// Loads a pod certificate and its key that the agent saved before it was restarted. After a reboot, they can come only from the node's
+    /// offline store, which keeps objects for starting without a master.
     fn load(
         &self,
         pod: &Pod,

@@ -11,7 +11,7 @@ use node_core::spec;
 
 use crate::driver::AccessMode;
 
-/// The containers of a pod need different labels on one volume. The message is the kubelet's.
+/// The error that the containers of a pod need different SELinux labels on the same volume. The message is the same as the kubelet's.
 #[derive(Debug, thiserror::Error)]
 #[error("multiple SELinux labels found: {}", .0.join(","))]
 pub(super) struct MultipleLabels(Vec<String>);

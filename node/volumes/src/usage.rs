@@ -1,4 +1,4 @@
-//! How full the file system at a path is.
+//! Measures the total, used and available space of the file system at a path.
 //!
 //! Upstream: `pkg/volume/metrics_statfs.go`.
 

@@ -104,7 +104,8 @@ pub async fn rotate(cluster: &ClusterAccess, client: &Client) -> Result<()> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Begin,
-    /// Finishes the rotation. Without `force`, every master must have applied it.
+    /// Finishes the rotation of the CA or of the service account key. Unless `force` is set, every master must already have applied the
+    /// rotation.
     Finish {
         force: bool,
     },

@@ -97,7 +97,7 @@ impl ClusterAccess {
         Ok(connect(config)?)
     }
 
-    /// The port of the API that the kubeconfig names.
+    /// Returns the port of the API server's URL in the kubeconfig.
     pub async fn port(&self) -> Result<u16> {
         Ok(self.config().await?.cluster_url.port_u16().unwrap_or(443))
     }

@@ -14,7 +14,7 @@ use network_policy::{Budget, Connection, Endpoint, Key, Pod, Protocol, State, Up
 
 use crate::cluster::ClusterAccess;
 
-/// The connection to explain.
+/// The options of `xebec explain-connection`: the cluster, and the network connection that is checked against its NetworkPolicies.
 pub struct Options {
     pub cluster: ClusterAccess,
     pub from: Target,
@@ -30,11 +30,12 @@ pub enum Target {
     Address(IpAddr),
 }
 
-/// The source or destination of the connection, resolved through the API.
+/// The source or destination of the network connection that `xebec explain-connection` checks, with its addresses and its pod as read from
+/// the API.
 #[derive(Default)]
 struct End {
     ips: Vec<IpAddr>,
-    /// The pod at this end of the connection, if it is in the pod network.
+    /// The pod that is this source or destination of the network connection, if that pod is in the pod network.
     pod: Option<Pod>,
     /// The addresses of the pod's node.
     node_ips: Vec<IpAddr>,

@@ -35,7 +35,8 @@ pub fn repository(image: &str) -> &str {
     }
 }
 
-/// Returns an image's name with its registry in front, as Docker completes it.
+/// Returns an image's name without tag and digest, and with its registry in front. A missing registry or `library/` is filled in as Docker
+/// does it.
 pub(super) fn full_name(image: &str) -> String {
     let name = repository(image);
     let on_hub = name

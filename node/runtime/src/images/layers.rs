@@ -88,7 +88,8 @@ impl Layers {
         Ok(())
     }
 
-    /// Syncs new layers to the disk and records them. If that fails, they are merely unpacked again after a reboot.
+    /// Syncs newly unpacked image layers to the disk, and records them as synced. If that fails, the only effect is that they are unpacked
+    /// again after a reboot.
     pub(super) async fn sync(&mut self) {
         let Ok(snapshots) = self.api.snapshots(&self.config.snapshotter).await else {
             return;

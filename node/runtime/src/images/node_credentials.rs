@@ -15,7 +15,7 @@ use super::{credential_provider, keyring};
 
 const DEFAULT_CONFIG: &str = "/etc/xebec/credential-providers.yaml";
 const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
-/// The path at which a kubelet has the node's `config.json`.
+/// The path at which a kubelet reads the node's Docker `config.json`, which holds registry credentials.
 const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
 
 /// Loads the image credential providers, or returns `None` if the node has no configuration file for them.
@@ -34,7 +34,7 @@ pub fn check_credential_providers(options: &RuntimeConfig) -> Option<String> {
 }
 
 pub struct NodeCredentials {
-    /// The possible paths of the node's `config.json`. The first that exists is used.
+    /// The paths at which the node's Docker `config.json` with registry credentials is looked for. The first that exists is used.
     files: [PathBuf; 2],
     providers: Vec<Provider>,
 }

@@ -60,7 +60,8 @@ pub(super) fn program_for(arch: &str) -> Option<Program> {
 }
 
 impl Program {
-    /// The ELF file: header, one program header, code. One segment, readable and executable, holds all of it.
+    /// Builds the ELF executable of the pause program. It consists of the ELF header, one program header and the code, all in one readable
+    /// and executable segment.
     pub(super) fn elf(&self) -> Vec<u8> {
         const BASE: u64 = 0x40_0000;
         const HEADERS: u64 = 64 + 56;

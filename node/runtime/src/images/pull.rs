@@ -26,7 +26,8 @@ use crate::images::node_credentials::{NodeCredentials, ServiceAccounts};
 pub use limits::PullLimits;
 pub use records::PullRecords;
 
-/// The error for an image that is unavailable now, as the container's waiting state shows it.
+/// The error for a container image that is not available now. It holds the waiting state to show in the container's status, and when to
+/// retry.
 #[derive(Debug)]
 pub struct PullError {
     pub waiting: Waiting,
@@ -42,12 +43,13 @@ enum PullFailure {
         image: String,
         source: std::io::Error,
     },
-    /// One error for each credential that was tried.
+    /// The image pull failed with every credential that was tried. There is one error for each.
     #[error("{}", aggregate(.0))]
     Attempts(Vec<AttemptError>),
 }
 
-/// The reasons that CRI lets a runtime put at the start of its message, each with the kubelet's explanation.
+/// The standard reasons with which a CRI runtime may begin the error message of a failed image pull. Each comes with the explanation that
+/// the kubelet shows for it.
 const RUNTIME_REASONS: [(&str, &str); 2] = [
     ("RegistryUnavailable", "the registry is unavailable"),
     (
@@ -85,7 +87,7 @@ enum AttemptError {
     Runtime(tonic::Status),
 }
 
-/// The backoff after one pod's failed pulls, by image.
+/// The retry backoff of one pod for each image that it has failed to pull.
 #[derive(Default)]
 pub struct PullBackoff {
     failures: HashMap<String, (Backoff, Timestamp, String)>,

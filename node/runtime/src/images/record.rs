@@ -94,7 +94,7 @@ impl Record {
             .insert(archive.to_owned(), Entry { stamp, images });
     }
 
-    /// Removes the entries of all archives that are not in `archives`.
+    /// Removes from the record of imported image archives every archive that is not in `archives`.
     pub(super) fn retain(&mut self, archives: &[String]) {
         self.archives.retain(|name, _| archives.contains(name));
     }

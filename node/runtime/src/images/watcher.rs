@@ -96,7 +96,7 @@ fn watch_folder(config: &ImagesConfig) -> Option<DirWatch> {
     DirWatch::new(&dir, WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_TO).ok()
 }
 
-/// Waits until archives in the folder have been written completely, and returns their names.
+/// Waits until image archives in the watched `folder` have been written completely, and returns their file names.
 async fn next_archives(folder: Option<&DirWatch>) -> Vec<String> {
     while let Some(folder) = folder
         && let Ok(mut changes) = folder.changes().await

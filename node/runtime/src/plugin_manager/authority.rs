@@ -24,7 +24,8 @@ const AUTHORITY: &[u8] = b"\x0a:authority";
 /// The value that replaces the HTTP/2 header `:authority`: the one-letter host name `a`, encoded as an HPACK string.
 const REPLACEMENT: &[u8] = b"\x01a";
 
-/// Relays between a client and the server until either closes the connection.
+/// Relays an HTTP/2 connection between a plugin's gRPC client and the agent's server until either closes it. The header `:authority` of the
+/// client's requests is replaced on the way.
 pub(super) async fn relay(mut client: UnixStream, server: DuplexStream) {
     let (from_client, mut to_client) = client.split();
     let (mut from_server, to_server) = tokio::io::split(server);

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tonic::Status;
 
-/// The interval between requests under the kubelet's rate limit: 100 requests a second, with a burst of 10.
+/// The interval between two requests to a rate-limited gRPC API of the node. It gives the kubelet's limit of 100 requests a second, with a
+/// burst of 10.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const BURST: u32 = 10;
 

@@ -29,7 +29,7 @@ pub(super) const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
 pub(super) const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 /// How long the result of a TokenReview is cached, as in the kubelet.
 pub(super) const TOKEN_REVIEW_TTL: Duration = Duration::from_secs(120);
-/// The maximum number of cached decisions.
+/// The maximum number of entries in a cache of authentication or authorization results.
 const CACHE_LIMIT: usize = 1024;
 
 /// The authenticated user of a request.

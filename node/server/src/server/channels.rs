@@ -20,13 +20,15 @@ pub(super) const RESIZE: u8 = 4;
 pub(super) struct Protocol {
     pub(super) name: &'static str,
     is_base64: bool,
-    /// Whether the error channel carries the exit as a Status. Older versions carry failures as text.
+    /// Whether this version of the WebSocket streaming protocol reports a command's exit as a `Status` object on its error channel. Older
+    /// versions report failures as text.
     sends_status: bool,
-    /// Whether a client can close a single stream.
+    /// Whether this version of the WebSocket streaming protocol lets a client close one stream, such as standard input, and keep the others
+    /// open.
     pub(super) closes: bool,
 }
 
-/// The supported channel protocols, the preferred first.
+/// The supported WebSocket subprotocols for exec and attach, the preferred one first.
 pub(super) const PROTOCOLS: [Protocol; 5] = [
     protocol("v5.channel.k8s.io", false, true, true),
     protocol("v4.channel.k8s.io", false, true, false),
@@ -58,7 +60,8 @@ struct Outcome {
 }
 
 impl Protocol {
-    /// Returns the protocol with this name. A client that names none gets the oldest, `channel.k8s.io`.
+    /// Returns the version of the WebSocket streaming protocol with this subprotocol name. A client that names none gets the oldest,
+    /// `channel.k8s.io`.
     pub(super) fn named(name: Option<&str>) -> Option<&'static Protocol> {
         let name = name.unwrap_or("channel.k8s.io");
         PROTOCOLS.iter().find(|protocol| protocol.name == name)
@@ -89,7 +92,8 @@ impl Protocol {
         failed.then(|| self.message(ERROR, outcome.message.as_bytes()))
     }
 
-    /// Splits a client's message into channel and payload. Returns `None` if it has no channel, or is invalid base64.
+    /// Splits a client's WebSocket message into its channel number and its payload. Returns `None` if the message has no channel number, or
+    /// is invalid base64.
     pub(super) fn read<'m>(&self, message: &'m [u8]) -> Option<(u8, Cow<'m, [u8]>)> {
         let (channel, payload) = message.split_first()?;
         if !self.is_base64 {

@@ -23,18 +23,19 @@ use super::spdy::{Encoder, Frame, StreamId};
 use super::streams::read_frame;
 use super::{Context, error_response, spdy, streams, tunnel};
 
-/// The streaming protocol that the agent uses towards the runtime.
+/// The streaming protocol that the agent requests from the container runtime for exec and attach sessions.
 const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// The maximum number of the runtime's pings that wait for a pong.
+/// The maximum number of SPDY pings from the container runtime that may be queued for an answer.
 const MAX_PENDING_PINGS: usize = 4;
 /// The special channel number with which a message of the WebSocket protocol v5 closes a stream. The message's next byte is the number of
 /// the channel to close.
 const CLOSE: u8 = 255;
-/// The Status that is sent if the runtime sent none, since clients treat a session without a Status as a success.
+/// The failure `Status` that is sent to the client of an exec or attach session if the runtime has reported no exit status. Clients would
+/// treat a session without a `Status` as a success.
 const NO_STATUS: &[u8] = br#"{"metadata":{},"status":"Failure","message":"the container runtime closed the connection without reporting the command's exit"}"#;
 
-/// The streams that a client requests.
+/// The options of an exec or attach request: the command, which standard streams the client wants, and whether it wants a terminal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StreamOptions {
     command: Vec<String>,
@@ -365,7 +366,8 @@ impl Relay {
         }
     }
 
-    /// Signals that the streams are open, by an empty message on the first channel that the client reads.
+    /// Tells the client of an exec or attach session that its streams are open, by sending an empty WebSocket message on the first channel
+    /// that the client reads.
     async fn signal_ready(&self, client: &mut Client) -> Result<(), axum::Error> {
         let mut outputs = [STDOUT, STDERR].into_iter();
         let first = outputs.find(|channel| self.stream(*channel).is_some());
@@ -443,7 +445,8 @@ impl Relay {
         client.send(self.protocol.message(channel, &payload)).await
     }
 
-    /// Sends the exit status to the client, at most once.
+    /// Sends the command's exit status to the client of an exec or attach session. It takes the value out of `status`, so that it is sent
+    /// at most once.
     async fn send_status(
         &self,
         status: &mut Option<Vec<u8>>,

@@ -72,7 +72,7 @@ pub(super) fn stream(
 struct Reader {
     path: PathBuf,
     format: Format,
-    /// The beginning of a line whose end is not written yet.
+    /// The incomplete last line that was read from the container's log file. The runtime has not written its end yet.
     pending: Vec<u8>,
     sender: mpsc::Sender<std::io::Result<Bytes>>,
 }
@@ -116,7 +116,8 @@ impl Reader {
         }
     }
 
-    /// Returns the offset at which to start reading: that of the requested last lines, or the beginning.
+    /// Returns the byte offset at which to start reading a container's log file. It is the start of the last `tailLines` lines if the
+    /// client has set that option, and 0 otherwise.
     async fn start(&self, file: &mut File, length: u64) -> std::io::Result<u64> {
         match self.format.options.tail_lines {
             None => Ok(0),
@@ -124,7 +125,8 @@ impl Reader {
         }
     }
 
-    /// Sends everything that can be read now. Returns false if no more output is wanted.
+    /// Sends the client all complete lines that can be read from the container's log `file` now. Returns false if the client wants no more
+    /// output.
     async fn drain(&mut self, file: &mut (impl AsyncRead + Unpin)) -> std::io::Result<bool> {
         let mut chunk = vec![0; CHUNK];
         loop {
@@ -206,7 +208,7 @@ async fn tail_offset(file: &mut File, length: u64, lines: u64) -> std::io::Resul
 struct Format {
     options: Options,
     left: Option<u64>,
-    /// Whether the stream is in the middle of a line, so that its next entry gets no timestamp.
+    /// Whether the last log entry ended in the middle of a line. If so, the next entry continues that line and is sent without a timestamp.
     continued: bool,
 }
 

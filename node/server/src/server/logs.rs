@@ -30,7 +30,7 @@ pub(super) struct LogQuery {
     stream: Option<String>,
 }
 
-/// A query parameter that does not parse.
+/// The error for a query parameter of a container log request whose value cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid {name} \"{value}\"")]
 struct InvalidParameter {

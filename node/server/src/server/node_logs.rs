@@ -22,7 +22,8 @@ const ROOT: &str = "/var/log";
 const CHUNK_BYTES: usize = 64 << 10;
 
 enum Found {
-    /// A file with its length when it was opened, so that a growing log does not keep the response open.
+    /// A file below `/var/log`, with the length that it had when it was opened. Only that much is sent, so that a growing log does not keep
+    /// the response open.
     File(File, u64),
     /// A folder's listing as HTML.
     Folder(String),

@@ -24,7 +24,7 @@ pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel
 /// character.
 const MAX_PORTS: usize = 32;
 
-/// An invalid `port` parameter.
+/// The reason why the `port` parameters of a port-forward request are invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PortsError {
     #[error("unable to parse \"{0}\" as a port")]

@@ -76,12 +76,13 @@ fn guarded_only() -> Vec<Route<Context>> {
     ]
 }
 
-/// Returns the kubelet's paths with their methods. `auth` decides by a path's prefix who may access it.
+/// Returns the routes of the kubelet API that the agent serves: each path with its HTTP methods. The module `auth` decides by a path's
+/// prefix who may access it.
 pub(super) fn table() -> Vec<Route<Context>> {
     readable().into_iter().chain(guarded_only()).collect()
 }
 
-/// The paths that the read-only port knows but refuses to serve, with the kubelet's message.
+/// The paths of the kubelet API for which the read-only port responds, with the kubelet's message, that they are disabled.
 const DISABLED: [&str; 8] = [
     "/run/",
     "/exec/",
@@ -115,7 +116,8 @@ where
         .layer(from_fn(catch_panic))
 }
 
-/// The routes of cAdvisor's port.
+/// Builds the router of the optional port that stands in for a standalone cAdvisor. It serves `/healthz`, and the cAdvisor metrics at
+/// `/metrics`.
 pub(super) fn cadvisor() -> Router<Context> {
     read_only(vec![
         ("/healthz", get(healthz)),

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Context, error_response};
 
-/// The timeout of a command of `/run`.
+/// The timeout of a command that is run in a container through the kubelet API's endpoint `/run`.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Handles `POST /run/NAMESPACE/POD/CONTAINER?cmd=…`.

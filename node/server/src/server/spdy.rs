@@ -19,12 +19,12 @@ const PING: u16 = 6;
 const GOAWAY: u16 = 7;
 /// The frame flag that half-closes a stream: the sender will send no more data on it.
 const FIN: u8 = 1;
-/// The largest payload of one frame that is sent, in bytes.
+/// The maximum payload of a SPDY data frame that the agent sends, in bytes.
 pub(super) const MAX_DATA: usize = 32 * 1024;
 /// The size of a SPDY frame's header, in bytes.
 pub(super) const HEAD: usize = 8;
 
-/// A decoded frame from the peer.
+/// A decoded SPDY frame that was received from the other end of the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     Data {
@@ -35,12 +35,12 @@ pub(super) enum Frame {
     Reset {
         stream: StreamId,
     },
-    /// A ping, which must be sent back unchanged.
+    /// A SPDY ping frame, which must be sent back unchanged.
     Ping {
         payload: Vec<u8>,
     },
     GoAway,
-    /// Any other frame, which is ignored.
+    /// A SPDY frame of any other type, which is ignored.
     Other,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Builds the frame that opens `stream` with these headers.
+    /// Builds the SPDY frame (`SYN_STREAM`) that opens `stream` with these headers.
     pub(super) fn open(&mut self, stream: StreamId, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = (headers.len() as u32).to_be_bytes().to_vec();
         for (name, value) in headers {
@@ -93,7 +93,7 @@ fn control(kind: u16, flags: u8, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Builds a data frame for a stream, with at most [`MAX_DATA`] bytes.
+/// Builds a SPDY data frame for a stream. `payload` must have at most [`MAX_DATA`] bytes.
 pub(super) fn data(stream: StreamId, payload: &[u8], fin: bool) -> Vec<u8> {
     let mut frame = stream.to_be_bytes().to_vec();
     frame.push(if fin { FIN } else { 0 });
@@ -102,14 +102,14 @@ pub(super) fn data(stream: StreamId, payload: &[u8], fin: bool) -> Vec<u8> {
     frame
 }
 
-/// The id of our pings, which the runtime sends back. A client's ids are odd.
+/// The id of the SPDY pings that the agent sends and the container runtime sends back. SPDY requires a client's ping ids to be odd.
 pub(super) const PING_ID: [u8; 4] = [0, 0, 0, 1];
 
 pub(super) fn ping() -> Vec<u8> {
     control(PING, 0, &PING_ID)
 }
 
-/// Builds the frame that answers a ping with this payload.
+/// Builds the SPDY frame that answers a ping with this payload.
 pub(super) fn pong(payload: &[u8]) -> Vec<u8> {
     control(PING, 0, payload)
 }

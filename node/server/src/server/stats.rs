@@ -222,7 +222,7 @@ impl Summary<'_> {
         Some(json)
     }
 
-    /// Returns the statistics of a volume, which has a filesystem of its own or shares that of the node.
+    /// Returns a volume's statistics as JSON for `/stats/summary`. The volume may have a filesystem of its own or share that of the node.
     fn volume(&self, pod: &Pod, volume: &Volume) -> Value {
         let mut json = self.part_of(volume.disk, volume.size);
         json["name"] = volume.name.as_str().into();
@@ -287,7 +287,7 @@ impl Summary<'_> {
         network
     }
 
-    /// Returns the statistics of the node's filesystem, with `used` as the usage to report.
+    /// Returns the statistics of the node's filesystem as JSON for `/stats/summary`. The used bytes and inodes are taken from `used`.
     fn filesystem(&self, used: Option<Size>) -> Value {
         self.part_of(self.disk, used)
     }

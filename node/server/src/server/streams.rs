@@ -11,7 +11,8 @@ use super::spdy;
 /// The maximum size of an HTTP response's status line and headers, in bytes.
 const MAX_HEAD: usize = 16 * 1024;
 
-/// An upgraded connection and the protocol that was agreed.
+/// A connection to the container runtime's streaming server that has been upgraded to SPDY, with the stream protocol that both sides have
+/// agreed on.
 pub(super) struct Upgraded {
     pub(super) stream: TcpStream,
     pub(super) protocol: Option<String>,
@@ -67,7 +68,7 @@ async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&head).into_owned())
 }
 
-/// Reads one frame.
+/// Reads one SPDY frame from `stream` and decodes it.
 pub(super) async fn read_frame(
     stream: &mut (impl AsyncReadExt + Unpin),
 ) -> io::Result<spdy::Frame> {

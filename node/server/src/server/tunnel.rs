@@ -27,7 +27,7 @@ const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const PORT_FORWARD: &str = "portforward.k8s.io";
 /// The header with which SPDY clients and servers negotiate the stream protocol.
 const PROTOCOL_HEADER: &str = "x-stream-protocol-version";
-/// The number of bytes that are relayed at a time.
+/// The number of bytes of a stream that are relayed at a time between a client and the container runtime.
 const CHUNK: usize = 32 * 1024;
 
 /// Whether the client wants to speak SPDY.

@@ -15,7 +15,8 @@ use tonic::{Code, Status};
 
 use super::Context;
 
-/// The body of a `/volumes` request: the volume's handle, and the fields that only some calls use.
+/// The body of a request to the agent's `/volumes` API, which manages local volumes. It has the volume's handle, and fields that only some
+/// operations use.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Call {

@@ -37,7 +37,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// The HTTP/2 flow control window of the whole tunnel. It is large so that streams which are not read do not block the others.
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
-/// The size of one stream's send buffer, in bytes.
+/// The size of the send buffer of one HTTP/2 stream in a tunnel to a master, in bytes.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 /// Serves the master's `CONNECT` requests until the tunnel ends.

@@ -18,7 +18,7 @@ fn taint(taint: &NodeTaint) -> Taint {
     }
 }
 
-/// The spec of a new Node.
+/// Builds the spec with which the agent creates its Node object, from the configured taints and provider ID.
 pub(super) fn initial(config: &KubeletConfig) -> NodeSpec {
     let mut taints: Vec<Taint> = config.register_with_taints.iter().map(taint).collect();
     if config.external_cloud_provider && !taints.iter().any(|taint| taint.key == UNINITIALIZED) {

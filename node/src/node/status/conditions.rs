@@ -10,7 +10,8 @@ use node_resources::eviction::Pressure;
 
 use super::LocalState;
 
-/// A pressure condition's row: the pressure, the condition's type, and then the reason and message for True and for False.
+/// The definition of one node pressure condition: the pressure, the condition's type, the reason and message when it is True, and the
+/// reason and message when it is False.
 type Row = (Pressure, &'static str, [&'static str; 2], [&'static str; 2]);
 
 #[rustfmt::skip]

@@ -153,7 +153,7 @@ async fn node_expand(
     driver.expand(&volume, &target, bytes).await.map(|_| ())
 }
 
-/// Returns the status of a claim whose expansion has finished.
+/// Builds the status patch for a PersistentVolumeClaim whose volume has been expanded to `size`.
 fn finished(claim: &PersistentVolumeClaim, size: &str) -> Value {
     let kept = conditions(claim).filter(|c| !CONDITIONS.contains(&c.type_.as_str()));
     let kept: Vec<_> = kept.collect();

@@ -97,7 +97,8 @@ impl Policy {
         })
     }
 
-    /// Returns the information about the pod that the driver asks for in the volume context.
+    /// Returns the pod's name, namespace, UID and similar entries for the CSI volume context. The result is empty unless the driver
+    /// requests them with `podInfoOnMount`.
     pub(super) fn pod_info(&self, pod: &Pod, is_ephemeral: bool) -> Context {
         if !self.pod_info {
             return Context::new();

@@ -262,8 +262,8 @@ impl MountOperation {
         Err(self.to_mount.failed(step, describe(&status)))
     }
 
-    /// Returns the volume as it is passed to the driver for publishing, with its secrets and the information about the pod that the driver
-    /// asks for.
+    /// Builds the parameters of the call that asks the driver to publish the volume. They include the volume's secrets, and the information
+    /// about the pod that the driver asks for.
     async fn published_use(&self, capabilities: Capabilities) -> Result<VolumeUse, OperationError> {
         let mut volume = self.volume_use(capabilities);
         let reference = self.to_mount.source.secrets.publish.as_ref();

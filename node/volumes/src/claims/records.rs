@@ -33,7 +33,7 @@ pub(super) struct Record {
 
 #[derive(Default)]
 struct State {
-    /// The records, keyed by the pod's uid and the volume's name in the pod.
+    /// The record of each volume that a driver provides to a pod, keyed by the pod's uid and the volume's name in the pod.
     pods: BTreeMap<(String, String), Record>,
     /// The staged volumes, keyed by their unique name.
     staged: BTreeMap<String, VolumeData>,

@@ -50,7 +50,7 @@ pub(super) fn persistent(volume: &PersistentVolumeSpec) -> Option<Source> {
     PERSISTENT.iter().find_map(|row| row(volume))
 }
 
-/// The source of a volume that is defined in its pod.
+/// Returns the volume source of an inline `csi` or `nfs` volume, which is defined in the pod's own spec. Returns `None` for other volumes.
 pub(super) fn inline(pod_uid: &str, namespace: &str, volume: &Volume) -> Option<Source> {
     let ephemeral = volume.csi.as_ref();
     let ephemeral = ephemeral.map(|source| inline_csi(pod_uid, namespace, &volume.name, source));

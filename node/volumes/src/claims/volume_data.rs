@@ -17,8 +17,8 @@ use sha2::{Digest, Sha256};
 
 use crate::kubelet_dir::KubeletDir;
 
-/// The directory below `plugins` in which the kubelet keeps the volumes of CSI drivers. The corresponding directory below a pod's directory
-/// has a `~` in place of the slash.
+/// The directory below the kubelet's `plugins` directory that holds the volumes of CSI drivers. Below a pod's directory, the same name is
+/// written `kubernetes.io~csi`.
 const PLUGIN: &str = "kubernetes.io/csi";
 const POD_PLUGIN: &str = "kubernetes.io~csi";
 /// The name of the directory in which version 0.4.0 keeps the links to all block devices of a pod. After a rollback, that version creates
@@ -41,7 +41,7 @@ pub(super) struct VolumeData {
     #[serde(rename = "attachmentID")]
     pub(super) attachment: String,
     pub(super) node_name: String,
-    /// The label in the mount option `context`; empty if the volume is mounted without one.
+    /// The SELinux label in the mount option `context`, or an empty string if the volume is mounted without one.
     #[serde(
         rename = "seLinuxMountContext",
         skip_serializing_if = "String::is_empty"
@@ -93,7 +93,7 @@ impl VolumeData {
         }))
     }
 
-    /// Returns the volume data that is needed to unstage a file system.
+    /// Returns, as JSON, the part of the volume's metadata that is needed to unstage its file system.
     fn as_staged(&self) -> Value {
         self.with_selinux_label(json!({
             "specVolID": self.spec_name,
@@ -181,7 +181,8 @@ impl VolumePaths {
         pod.join(POD_PLUGIN).join(&volume_data.spec_name)
     }
 
-    /// Returns the directory that holds the agent's own record of a pod's CSI mount.
+    /// Returns the directory in which the agent keeps its own metadata about a CSI volume that is mounted for a pod. It is below `plugins`
+    /// in the pod's directory.
     fn of_record(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         let plugin = self.pods.join(pod_uid).join("plugins").join(POD_PLUGIN);
         plugin.join(&volume_data.spec_name)
@@ -304,7 +305,7 @@ impl VolumePaths {
         found
     }
 
-    /// The volume data of all staged volumes.
+    /// Reads the metadata files of all volumes that are staged on this node.
     pub(super) fn staged(&self) -> Vec<VolumeData> {
         let drivers = entries(&self.plugins);
         let paths = drivers.iter().flat_map(|driver| entries(driver));

@@ -47,7 +47,7 @@ pub(super) struct VolumeToMount {
     pub(super) claim: Option<Arc<PersistentVolumeClaim>>,
 }
 
-/// Why a pod cannot use its claim yet, in the kubelet's words.
+/// The reason why a pod cannot use its PersistentVolumeClaim yet. The messages are the same as the kubelet's.
 #[derive(Debug, thiserror::Error)]
 enum ClaimError {
     #[error("failed to fetch PVC from API server: persistentvolumeclaims \"{0}\" not found")]
@@ -86,13 +86,14 @@ enum ClaimError {
     },
 }
 
-/// The result of resolving a pod's volume.
+/// A pod's volume after its claim and PersistentVolume, if it has any, have been looked up. It is either mounted by a driver, or is a
+/// `hostPath` PersistentVolume.
 pub(super) enum ResolvedVolume {
     Driver(Box<VolumeToMount>),
     HostPath(HostPathVolume),
 }
 
-/// A PersistentVolume that needs no driver: its path is only checked.
+/// A PersistentVolume of the type `hostPath`. It needs no driver, since the agent only checks its path.
 #[derive(Clone)]
 pub(crate) struct HostPathVolume {
     pub(super) name: String,

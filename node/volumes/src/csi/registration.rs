@@ -103,7 +103,8 @@ impl Registry {
 
 #[dyn_async]
 impl Registered for RegisteredDriver {
-    /// Updates the volume limit in CSINode, as often as the CSIDriver asks (`nodeAllocatableUpdatePeriodSeconds`).
+    /// Periodically updates the CSI driver's maximum number of volumes in this node's CSINode, at the interval that its CSIDriver object
+    /// sets in `nodeAllocatableUpdatePeriodSeconds`.
     async fn run(&self) {
         let (volumes, name) = (&self.registry.volumes, &self.name);
         loop {

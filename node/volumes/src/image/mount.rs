@@ -35,7 +35,8 @@ pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), MountError> {
     }
 }
 
-/// Whether the kernel itself refuses writes below `path`, whatever flags further mounts of it have.
+/// Returns whether the image volume at `path` is mounted as an overlay. The kernel rejects writes to such a read-only overlay even if it is
+/// mounted again elsewhere without the read-only flag.
 pub fn is_read_only_overlay(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| found.filesystem_type() == OVERLAYFS_SUPER_MAGIC)
 }
@@ -82,7 +83,8 @@ fn shared_directory(layers: &[PathBuf]) -> PathBuf {
     shared
 }
 
-/// Returns a layer's path relative to `shared`, with the characters escaped that are special to overlayfs.
+/// Returns the path of an image layer relative to the parent directory `shared`. Characters that are special in overlayfs mount options are
+/// escaped.
 fn relative(layer: &Path, shared: &Path) -> String {
     let name = layer.strip_prefix(shared).unwrap_or(layer);
     let mut out = String::new();

@@ -42,7 +42,7 @@ struct Mounts {
     mounts: Vec<Mount>,
 }
 
-/// How a snapshot is mounted, in the terms of mount(8).
+/// The type, source and options with which a containerd snapshot is mounted, as in mount(8).
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Mount {
     #[prost(string, tag = "1")]

@@ -131,7 +131,8 @@ fn link_if_free(path: &Path, to: &Path) -> io::Result<()> {
     symlink(to, path)
 }
 
-/// Undoes [`ensure`] for the agent in `agent_dir`.
+/// Removes the symbolic links that [`ensure`] has created from `path` (normally `/var/lib/kubelet`) into `agent_dir`, and restores what was
+/// at `path` before.
 pub(super) fn remove(path: &Path, agent_dir: &Path) -> io::Result<()> {
     let root = agent_dir.join(DIRECTORY);
     let unlink = |link: &Path, to: &Path| {

@@ -28,7 +28,7 @@ impl Reserved {
         disk.free.saturating_sub(self.for_new(disk.all)) / MIB * MIB
     }
 
-    /// Returns the bytes that new volumes must leave free on a disk of `all` bytes.
+    /// Returns how many bytes must stay free on a disk of `all` bytes when a new local volume is created on it.
     pub(super) fn for_new(&self, all: u64) -> u64 {
         let (pressure, headroom) = self.threshold_and_headroom(all);
         pressure + headroom + self.system

@@ -16,12 +16,12 @@ use crate::driver::Result;
 use crate::exec::{outcome, outcome_with, run, text};
 
 const MIB: u64 = 1 << 20;
-/// How much of a file is read to find out how large its file system is, in bytes.
+/// The number of bytes that are read from the beginning of a volume's image file to find the size of the file system in it.
 const HEAD_BYTES: usize = 2048;
 /// The bit number of `CAP_SYS_RESOURCE`, without which the kernel does not expand a mounted ext4.
 const SYS_RESOURCE: u32 = 24;
 
-/// One type of file system.
+/// A file system type that local volumes support, such as ext4, with the information needed to create it and to read its size.
 pub(super) struct Kind {
     /// The name of the file system type, as `fsType` has it.
     pub(super) name: &'static str,
@@ -99,7 +99,7 @@ fn can_expand_ext4_online() -> bool {
 }
 
 impl Kind {
-    /// Makes an empty file system on the file.
+    /// Creates an empty file system of this type in the volume's image file.
     pub(super) fn make(&self, image: &Path) -> Result<()> {
         let (program, arguments) = self.make;
         let all = [arguments, &[text(image)?]].concat();

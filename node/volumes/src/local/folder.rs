@@ -74,7 +74,7 @@ pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> Status {
     }
 }
 
-/// The folders of all volumes below `root`, also of those whose description is damaged.
+/// Returns the folders of all local volumes below `root`, including those whose metadata file is damaged.
 pub(super) fn volumes_in(root: &Path) -> io::Result<Vec<PathBuf>> {
     let all = std::fs::read_dir(root)?.flatten().map(|entry| entry.path());
     Ok(all.filter(|path| path.join(DESCRIPTION).exists()).collect())
@@ -131,7 +131,7 @@ impl Folders {
         }
     }
 
-    /// The volume's description; none if there is no such volume.
+    /// Reads the metadata file of the local volume `handle`. Returns `None` if there is no such volume.
     pub(super) fn read(&self, handle: &str) -> Result<Option<Description>> {
         let path = self.path(handle)?.join(DESCRIPTION);
         match std::fs::read(&path) {

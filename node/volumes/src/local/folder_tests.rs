@@ -1,4 +1,4 @@
-//! Tests in which the machine crashes between any two steps of creating, describing and removing a volume.
+//! Tests that simulate a crash of the machine between any two steps of creating a local volume, rewriting its metadata, and removing it.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ thread_local! {
     static STEPS_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Simulates a crash: fails once `STEPS_LEFT` is used up, and from then on at every step.
+/// Simulates a crash of the machine in tests. Each call counts `STEPS_LEFT` down, and once that is zero, every call fails.
 pub(super) fn perhaps_crash() -> io::Result<()> {
     STEPS_LEFT.with(|left| match left.get() {
         None => Ok(()),

@@ -17,7 +17,7 @@ const TOOLS: [&str; 2] = ["chattr", "setquota"];
 /// The first project id that volumes use. Lower ids are left to users and to other programs that assign project ids.
 pub(super) const FIRST_PROJECT: u32 = 1_480_000_000;
 
-/// The quotas of one disk.
+/// A handle to the project quotas of one file system, which limit the sizes of the local volumes on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Quotas {
     mounted_at: PathBuf,

@@ -34,7 +34,8 @@ const LOOK_PERIOD: Duration = Duration::from_secs(60);
 /// How long changes of the node's capacity for local volumes are collected before they are reported together. Volumes are often created in
 /// groups and used right away.
 const BATCH_WINDOW: Duration = Duration::from_secs(1);
-/// A change of the capacity is reported only if it is at least the capacity divided by this number, and at least `MIN_CHANGE_BYTES`.
+/// A change of the node's capacity for local volumes is reported only if it is at least the capacity divided by this number, and at least
+/// `MIN_CHANGE_BYTES`.
 const MIN_CHANGE_DIVISOR: u64 = 16;
 const MIN_CHANGE_BYTES: u64 = 256 << 20;
 

@@ -15,7 +15,7 @@ mod quotas;
 
 const MIB: u64 = 1 << 20;
 
-/// Returns the reason why these tests cannot run on this machine, if there is one.
+/// Returns the reason why the tests of local volumes cannot run on this machine, if there is one.
 fn missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it must run as root".into());

@@ -16,7 +16,7 @@ const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Credential {
-    /// The private key in PKCS #8 and PEM.
+    /// The private key in PKCS #8 format, encoded as PEM.
     key: String,
     /// The certificate and its intermediates in PEM.
     chain: String,
@@ -58,7 +58,7 @@ impl Credential {
         }))
     }
 
-    /// Returns the path and the content of each file that the source asks for.
+    /// Returns the path and the content of each key or certificate file that the `podCertificate` source of a projected volume requests.
     pub(crate) fn files(&self, source: &PodCertificateProjection) -> Vec<(String, String)> {
         let all = [
             (

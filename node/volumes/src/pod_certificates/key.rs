@@ -7,13 +7,14 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use crate::error::CertificateError;
 
 pub(super) struct Key {
-    /// The private key in PKCS #8 and PEM.
+    /// The private key in PKCS #8 format, encoded as PEM.
     pub(super) pem: String,
-    /// The empty PKCS #10 request that proves possession of the key, in DER.
+    /// A PKCS #10 certificate signing request without a subject, in DER. Its only purpose is to prove possession of the private key.
     pub(super) stub_request: Vec<u8>,
 }
 
-/// Generates a key of a `keyType`. An RSA key can take seconds.
+/// Generates the private key for a pod certificate. `key_type` is the `keyType` of the projected volume's source, such as `RSA3072`.
+/// Generating an RSA key can take seconds.
 pub(super) fn generate(key_type: &str) -> Result<Key, CertificateError> {
     let pair = match key_type {
         "RSA3072" => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_3072),

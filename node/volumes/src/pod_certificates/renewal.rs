@@ -20,20 +20,21 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The minimum time between two renewals of a certificate. It is needed on a node whose clock is far ahead, where each new certificate is
 /// immediately due for renewal.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum interval between two checks of the wall clock.
+/// The longest time that a pod certificate's renewal task sleeps before it compares the wall clock with the renewal time again.
 const CLOCK_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// There is no certificate yet. Holds the error of the last attempt, if that failed.
+    /// The pod has no certificate yet. The value is the error of the last attempt to get one, if that failed.
     Waiting(Option<Arc<CertificateError>>),
     Issued(Arc<Credential>),
-    /// The request was rejected for good, so the source has no certificate and will get none.
+    /// The PodCertificateRequest was denied or has failed permanently, so this `podCertificate` volume source has no certificate and will
+    /// get none.
     Refused(Arc<CertificateError>),
 }
 
 impl State {
-    /// Returns the label value with which the kubelet's metric of pod certificate states reports this state.
+    /// Returns the name of this state of a pod certificate, such as `not_yet_issued`, as it appears in the label of the kubelet's metric.
     pub(super) fn label(&self, now: Timestamp) -> &'static str {
         match self {
             Self::Waiting(_) => "not_yet_issued",

@@ -76,7 +76,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Changes to another master if this one is not ready, and returns whether it did.
+    /// Switches this connection to another master if the current master is not ready. Returns whether it has switched.
     pub async fn refresh(&mut self) -> bool {
         // Credentials go only to servers that prove that they belong to this cluster.
         if self.config.accept_invalid_certs || self.config.root_cert.is_none() {

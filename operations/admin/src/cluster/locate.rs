@@ -1,4 +1,5 @@
-//! The one rule by which commands find their kubeconfig and their data directory (docs/troubleshooting.md).
+//! Determines the kubeconfig and the data directory that a `xebec` command uses. All commands follow this same rule
+//! (docs/troubleshooting.md).
 
 use std::fs::File;
 use std::io::ErrorKind;

@@ -50,7 +50,8 @@ struct Record {
 struct State {
     /// The pull records, keyed by image id.
     records: BTreeMap<String, Record>,
-    /// The number of pulls in progress, by image name. A pull that the agent's exit interrupted counts until its result is known.
+    /// The number of image pulls in progress, by image name. A pull that was interrupted by the agent's exit still counts as in progress
+    /// until the restarted agent has determined its result.
     pulling: BTreeMap<String, usize>,
 }
 
@@ -61,7 +62,8 @@ pub struct PullRecords {
     state: Mutex<State>,
 }
 
-/// A pull in progress. Its intent file is removed on drop, however the pull ends, as in the kubelet.
+/// A guard for an image pull in progress, which is recorded on disk in an intent file. As in the kubelet, the file is removed when the
+/// guard is dropped, whether or not the pull has succeeded.
 pub(super) struct Intent<'a> {
     records: &'a PullRecords,
     image: &'a str,

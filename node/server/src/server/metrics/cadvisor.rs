@@ -22,7 +22,7 @@ struct CgroupInfo<'a> {
     pod: Option<&'a Pod>,
     container: &'a str,
     image: &'a str,
-    /// The value of the label `name`, which only containers and sandboxes have.
+    /// The value of the cAdvisor metrics' label `name`, which is set only for containers and sandboxes.
     name: &'a str,
     path: String,
     started: i64,
@@ -34,8 +34,8 @@ struct CgroupInfo<'a> {
     processes: usize,
     /// The pressure stall information for CPU, memory and I/O.
     pressure: [Option<Pressure>; 3],
-    /// The device name and usage of the node's disk. It is set only for the root cgroup, since the runtime does not expose the containers'
-    /// share.
+    /// The device name and usage of the node's disk. It is set only for the root cgroup, since the runtime does not report how much of the
+    /// disk each container uses.
     filesystem: Option<(String, Filesystem)>,
 }
 

@@ -11,7 +11,7 @@ use node_resources::stats::{Container, Pod, Usage};
 
 use super::text::{count, seconds};
 
-/// Reads one metric of a container; none if it is unknown.
+/// A function that reads one metric from a container's resource usage. It returns `None` if the value is unknown.
 type Sampler = fn(&ContainerUsage) -> Option<f64>;
 
 /// The resource usage of one container.
