@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 /// long as it has its default value.
 pub type Values = BTreeMap<String, String>;
 
-/// The flag of [`ClusterSettings::cron_time_zone`].
+/// The name of the command-line flag that sets [`ClusterSettings::cron_time_zone`].
 pub const CRON_TIME_ZONE: &str = "cronjob-time-zone";
-/// The flag of [`ClusterSettings::kubernetes_version`].
+/// The name of the command-line flag that sets [`ClusterSettings::kubernetes_version`].
 pub const KUBERNETES_VERSION: &str = "kubernetes-version";
-/// The flag of [`ClusterSettings::feature_gates`].
+/// The name of the command-line flag that sets [`ClusterSettings::feature_gates`].
 pub const FEATURE_GATES: &str = "feature-gates";
 
 /// The error for an invalid setting.
@@ -83,7 +83,7 @@ impl ClusterSettings {
         self.feature_gates.features(self.kubernetes_version)
     }
 
-    /// Whether the primary family is IPv6.
+    /// Returns whether the cluster's primary IP family is IPv6.
     pub fn prefers_ipv6(&self) -> bool {
         self.service_cidrs[0].addr().is_ipv6()
     }

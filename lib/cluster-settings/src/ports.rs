@@ -10,7 +10,8 @@ pub const PROBES: u16 = 8473;
 pub const WIREGUARD: u16 = 51820;
 
 impl NetworkBackend {
-    /// Returns the UDP port of this backend's tunnel, which must be open between the nodes' own addresses, if it uses one.
+    /// Returns the UDP port of the tunnel that this pod network backend uses, or `None` if it uses no tunnel. The port must be open between
+    /// the nodes' own addresses.
     pub fn tunnel_port(self) -> Option<u16> {
         match self {
             Self::Auto | Self::Vxlan => Some(VXLAN),

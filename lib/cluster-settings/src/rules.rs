@@ -49,7 +49,7 @@ impl ClusterSettings {
         }
     }
 
-    /// Returns the cluster's address ranges, each with its flag and its text.
+    /// Returns the cluster's pod CIDRs, Service CIDRs and load balancer pool ranges, each with the name of its flag and its text form.
     fn ranges(&self) -> impl Iterator<Item = (&'static str, String, Range)> {
         let of = |flag| move |cidr: &IpNet| (flag, cidr.to_string(), range(cidr));
         let pods = self.cluster_cidrs.iter().map(of("cluster-cidr"));

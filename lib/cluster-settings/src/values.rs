@@ -168,7 +168,7 @@ impl TryFrom<Values> for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Every setting as text, including those that have their default.
+    /// Returns every cluster setting as text, keyed by its flag. Settings that have their default value are included.
     pub fn all_values(&self) -> Values {
         let mut all = Values::from(DEFAULTS.map(|(flag, value)| (flag.into(), value.into())));
         all.extend(Values::from(self.clone()));

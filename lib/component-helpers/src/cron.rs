@@ -99,7 +99,8 @@ impl Schedule {
 }
 
 impl Fields {
-    /// Returns zero if the time matches the schedule, and otherwise a number of minutes in which no match can occur.
+    /// Returns zero if the time `local` matches the cron schedule. Otherwise returns how many minutes the search for the next match can
+    /// safely skip.
     fn minutes_to_skip(&self, local: DateTime) -> i32 {
         let rest_of_hour = 60 - i32::from(local.minute());
         if !self.allows_date(local) {

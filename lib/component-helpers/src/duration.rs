@@ -16,7 +16,8 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 const SECOND: u128 = 1_000_000_000;
-/// The number of fraction digits that are read. Further digits are less than a nanosecond in every unit.
+/// How many digits after the decimal point are read when a duration is parsed. Further digits amount to less than a nanosecond in every
+/// unit.
 const FRACTION_DIGITS: usize = 18;
 
 /// The reason why a text is not a valid duration.

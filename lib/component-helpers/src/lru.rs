@@ -47,7 +47,7 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
         Some(value)
     }
 
-    /// Evicts the entries that were not used since the last call, and starts a new generation.
+    /// Evicts the cache entries that have not been used since the previous call of this method.
     pub fn age(&mut self) {
         self.old = std::mem::take(&mut self.young);
         self.young_weight = 0;

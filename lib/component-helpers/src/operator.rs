@@ -63,7 +63,8 @@ impl Operator {
     }
 }
 
-/// Parses the label's value and the requirement's single value as integers. Returns `None` unless both are integers.
+/// Parses the operands of a selector's `Gt` or `Lt` operator: the label's value and the requirement's single value. Returns `None` unless
+/// both are integers.
 fn integers<'v>(
     label: Option<&str>,
     mut values: impl Iterator<Item = &'v str>,

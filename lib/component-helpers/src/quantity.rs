@@ -57,7 +57,7 @@ const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 /// The components of a quantity's text.
 struct Parts<'a> {
     negative: bool,
-    /// Digits before the point without leading zeros.
+    /// The quantity's digits before the decimal point, without leading zeros.
     whole: &'a str,
     fraction: &'a str,
     suffix: &'a str,
@@ -101,12 +101,12 @@ impl Quantity {
         }
     }
 
-    /// Whole units, rounded away from zero (upstream's `Value`).
+    /// Returns the quantity in whole units, rounded away from zero, like upstream's `Value`.
     pub fn value(self) -> i64 {
         clamp(divide_away_from_zero(self.nanos, NANO))
     }
 
-    /// Thousandths, rounded away from zero (upstream's `MilliValue`).
+    /// Returns the quantity in thousandths of a unit, rounded away from zero, like upstream's `MilliValue`.
     pub fn milli_value(self) -> i64 {
         clamp(divide_away_from_zero(self.nanos, 1_000_000))
     }

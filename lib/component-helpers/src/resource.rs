@@ -63,7 +63,7 @@ pub struct ContainerResources<'a> {
 pub struct StatusResources {
     /// The requests or limits in the status's `resources`, which the node has actually applied.
     pub actuated: ResourceList,
-    /// The status's `allocatedResources`.
+    /// The `allocatedResources` in the status of a container or pod: the requests that the node has reserved for it.
     pub allocated: ResourceList,
 }
 
@@ -81,7 +81,7 @@ pub trait PodView {
     fn container_statuses(&self, field: Field) -> impl Iterator<Item = (&str, StatusResources)>;
     /// Returns the pod-level resources from `status.resources`, or `None` if that is not set.
     fn pod_status(&self, field: Field) -> Option<StatusResources>;
-    /// The reason of the first condition of this type.
+    /// Returns the `reason` of the pod's first status condition of the type `kind`.
     fn condition_reason(&self, kind: &str) -> Option<&str>;
     /// Returns the pod's `status.qosClass`.
     fn qos_class(&self) -> Option<&str>;
@@ -161,8 +161,8 @@ pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> Reso
     total
 }
 
-/// Returns the peak that the containers need at one time: either all regular containers and sidecars, or one init container and the
-/// sidecars before it.
+/// Returns the peak requests or limits of a pod's containers. For each resource, that is the larger of two sums: all regular containers and
+/// sidecars, or one init container and the sidecars that start before it.
 pub fn aggregate_containers(
     pod: &impl PodView,
     field: Field,
@@ -211,7 +211,7 @@ pub fn aggregate_containers(
     total
 }
 
-/// Whether the node can never give the pod what its spec asks for.
+/// Returns whether the pod has a pending in-place resize that its node has marked as `Infeasible`.
 fn is_resize_infeasible(pod: &impl PodView) -> bool {
     pod.condition_reason("PodResizePending") == Some("Infeasible")
 }

@@ -47,7 +47,8 @@ impl<'a> TypedPod<'a> {
         }
     }
 
-    /// Returns the limits of the resources that have no request, from which the missing requests are defaulted.
+    /// Returns the requests to add by defaulting: the limit of each resource that has no request. The result is empty if `field` selects
+    /// limits, or if this view of the pod does not default requests.
     fn limits_without_request(
         &self,
         resources: &ResourceRequirements,

@@ -16,15 +16,15 @@ use crate::Occurrence;
 
 /// The maximum number of events that wait to be written.
 const PENDING_LIMIT: usize = 20_000;
-/// The size of the correlator's cache of written Events, each of which counts repeats of one occurrence. At least this many are remembered.
-/// Its cache of groups of similar Events, which have the same reason and object, has the same size.
+/// The capacity of each of the Event correlator's two caches, which remember at least this many entries. One cache holds the written
+/// Events, so that repeats can be counted in them. The other holds groups of similar Events, which have the same reason and object.
 const REMEMBERED_LIMIT: usize = 8192;
-/// The time without an occurrence after which the next one starts a new event.
+/// How long after an Event's last occurrence a repeat is still counted in the same Event object. A later repeat starts a new Event.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
-/// The number of different messages with the same reason and object that get their own events, before they are combined.
+/// How many different messages with the same reason and object each get their own Event. Further messages are combined into one Event.
 const MESSAGES_LIMIT: usize = 9;
 const COMBINED: &str = "(combined from similar events): ";
-/// How long the write of a repeated occurrence is delayed, to batch further repeats.
+/// How long the write of a repeated Event is delayed, so that further repeats can share the same write.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 /// How long the API write for another occurrence of an Event is delayed, once the same Event has been written many times in a short period.
 const SLOW_REPEAT_DELAY: Duration = Duration::from_secs(30);
@@ -37,11 +37,11 @@ pub(super) type ObjectId = u64;
 
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// The time of the first occurrence. It is made unique, because it is part of the event's name.
+    /// The time of the Event's first occurrence. It is adjusted to be unique, because it is part of the Event's name.
     pub first: Timestamp,
     last: Timestamp,
     pub count: i32,
-    /// The number of times that the event was written before the pending write.
+    /// How many times this Event has already been written to the API, not counting a pending write.
     pub writes: u32,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Write {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Observed {
     WriteAfter(SeriesId, Duration),
-    /// The occurrence was added to a write that is already pending.
+    /// This occurrence of an Event was counted in a write of that Event that is already pending.
     Counted,
     QueueFull,
 }

@@ -44,7 +44,7 @@ pub struct Occurrence {
     pub at: Timestamp,
 }
 
-/// Why the API did not accept a write.
+/// The reason why the API server did not accept the write of an Event.
 pub struct WriteError {
     /// The HTTP status code; none if there was no response.
     pub code: Option<u16>,
@@ -55,9 +55,9 @@ pub struct WriteError {
 #[dyn_async]
 pub trait Sink: Send + Sync {
     async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError>;
-    /// Applies a JSON merge patch.
+    /// Applies a JSON merge patch to the Event with this namespace and name.
     async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError>;
-    /// Reports that occurrences were lost, for one of [`DROP_REASONS`].
+    /// Reports that occurrences of Events were dropped without being written. `reason` is one of [`DROP_REASONS`].
     fn dropped(&self, reason: &'static str, occurrences: u64);
 }
 
@@ -65,7 +65,8 @@ pub trait Sink: Send + Sync {
 pub struct Options {
     pub component: &'static str,
     pub host: Option<String>,
-    /// The number of writes in flight. The new Events of one object are written one by one, in the order in which they occurred.
+    /// The maximum number of Event writes in flight. The new Events of one object are written one by one, in the order in which they
+    /// occurred.
     pub concurrency: usize,
     pub retry_delay: Duration,
 }

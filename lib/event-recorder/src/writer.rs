@@ -29,7 +29,7 @@ struct Queue {
     due: BTreeMap<(Instant, u64), (ObjectId, SeriesId)>,
     arrivals: u64,
     is_closed: bool,
-    /// The earliest time at which another unwritten Event may be given up while the API is unavailable.
+    /// The earliest time at which the next unwritten Event may be dropped while the API server is unavailable.
     next_drop: Instant,
 }
 

@@ -55,7 +55,7 @@ impl Features {
     }
 }
 
-/// Writes `1.37`, or `1.37 with HPAScaleToZero=false`.
+/// Formats the Kubernetes version and any overridden feature gates, such as `1.37` or `1.37 with HPAScaleToZero=false`.
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.version)?;

@@ -87,7 +87,7 @@ impl fmt::Display for Switch {
 }
 
 impl Switch {
-    /// Parses each item of a list that is separated by commas.
+    /// Parses a comma-separated list of feature gate settings, such as `A=true,B=false`.
     pub fn list(text: &str) -> impl Iterator<Item = Result<Self, Rejection>> {
         let items = text.split(',').filter(|item| !item.trim().is_empty());
         items.map(str::parse)
@@ -123,8 +123,8 @@ impl Switch {
         self.check(KubernetesVersion::NEWEST)
     }
 
-    /// Returns whether this feature gate setting must be made for the whole cluster. That is the case for a valid setting if the gate can
-    /// be switched, or if some supported Kubernetes version rejects the setting.
+    /// Returns whether this feature gate setting must be made for the whole cluster. That is so if the setting is valid, and either Xebec
+    /// can turn the gate on and off or some supported Kubernetes version rejects the setting.
     pub fn concerns_the_cluster(&self) -> bool {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
         self.check_any().is_ok()

@@ -12,11 +12,11 @@ pub enum Verdict {
     /// The feature can be turned on and off. Xebec implements it, and all of that code obeys the feature gate in every Kubernetes version
     /// that has the gate.
     Switchable,
-    /// Xebec has the feature only in the Kubernetes versions where its feature gate is on by default, because earlier versions lack the
-    /// feature's kinds or fields. In those versions Xebec obeys the gate, as with `Switchable`, so the feature can be switched off.
+    /// Xebec implements the feature only in the Kubernetes versions where its gate is on by default, because earlier versions lack its
+    /// kinds or fields. Where the gate is on by default, the user can switch it off, as with `Switchable`.
     SwitchableOff,
     Lacks,
-    /// The gate chooses between implementations in upstream's code, and clients see no difference.
+    /// The feature gate only chooses between implementations in upstream's code, so clients see no difference.
     Internal,
 }
 

@@ -46,7 +46,7 @@ impl KubernetesVersion {
         all.find(|version| version.0 == minor)
     }
 
-    /// Returns the major and minor of the first version of Xebec that supports this version.
+    /// Returns the major and minor number of the first Xebec release that supports this Kubernetes version.
     pub fn first_xebec(self) -> (u64, u64) {
         RELEASES[(self.0 - Self::OLDEST.0) as usize].0
     }

@@ -9,7 +9,7 @@ pub struct Usage {
     pub total: u64,
     /// The free amount, including the part that is reserved for root.
     pub free: u64,
-    /// The free amount, excluding the part that is reserved for root.
+    /// The free bytes or inodes of a file system, excluding those that are reserved for root.
     pub available: u64,
 }
 

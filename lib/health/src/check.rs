@@ -75,7 +75,7 @@ impl Check {
         self.fail_with_fix(cause, self.fix);
     }
 
-    /// Fails the check with a `fix` that suits this cause better than the check's default advice.
+    /// Marks this health check as failed. `fix` is advice for the operator that replaces the check's default advice.
     pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
         self.set(Some(Problem {
             check: self.name.to_owned(),

@@ -15,7 +15,7 @@ use crate::{Backoff, Check};
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// The maximum delay before a task is restarted. It is short, because the task must recover within 10 s after the cause is gone.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// A restarted task that has run for this long counts as up.
+/// How long a restarted task must run before its health check passes again.
 const UP_AFTER: Duration = Duration::from_secs(2);
 /// The run time after which a task's restart backoff is reset.
 const RESET_AFTER: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ impl Check {
         stop.run_until_cancelled(supervised).await;
     }
 
-    /// Runs the task once, and returns the reason why it ended.
+    /// Runs a supervised task until it ends, without restarting it, and returns the reason why it ended.
     async fn run_once<E: Display>(&self, task: impl Future<Output = Result<(), E>>) -> String {
         let mut task = pin!(AssertUnwindSafe(task).catch_unwind().map(why_ended));
         if let Ok(cause) = timeout(UP_AFTER, &mut task).await {

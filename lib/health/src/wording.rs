@@ -15,8 +15,8 @@ const PREFIXES: [&str; 4] = [
     "HttpError: ",
 ];
 const DUMP_START: &str = " (Status { status: ";
-/// The possible endings of the `Debug` output of a `Status`. They follow from its last field, `details`, which is either `None` or a struct
-/// whose last field is a number.
+/// The texts with which the `Debug` output of an API `Status` can end, used to find that output within an error message. They follow from
+/// its last field, `details`, which is either `None` or a struct whose last field is a number.
 const DUMP_ENDS: [&str; 2] = [", details: None })", " }) })"];
 
 /// Formats an error and its sources as one line. A source whose text is already included is left out.

@@ -16,7 +16,7 @@ pub enum Component {
     ControllerManager,
     Kubelet,
     Proxy,
-    /// The datastore of a master.
+    /// The metrics of a master's datastore.
     Store,
 }
 

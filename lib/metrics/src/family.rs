@@ -52,7 +52,8 @@ struct Series<V, const N: usize> {
     hash: u64,
     labels: [Box<str>; N],
     value: V,
-    /// The children in the hash trie, indexed by the next two bits of the hash.
+    /// The child nodes of this series in the hash trie that stores a metric's series. Two bits of the hash of the label values select the
+    /// child at each level.
     children: [Slot<V, N>; 4],
 }
 

@@ -16,7 +16,7 @@ use crate::{Collector, Component, Page};
 pub struct Removable<V, const N: usize> {
     description: Description<N>,
     registered: OnceLock<(RandomState, Collector)>,
-    /// The series, keyed by the hash of their labels, so that a lookup allocates nothing.
+    /// The metric's series, keyed by the hash of their label values, so that a lookup allocates nothing.
     series: RwLock<BTreeMap<u64, Vec<Series<V, N>>>>,
 }
 

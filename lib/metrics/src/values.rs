@@ -133,7 +133,7 @@ impl Histogram {
         self.sum.add(value);
     }
 
-    /// Observes the seconds that `work` takes.
+    /// Runs `work`, and records its duration in seconds in this histogram.
     pub fn time<T>(&self, work: impl FnOnce() -> T) -> T {
         let start = Instant::now();
         let result = work();
@@ -141,7 +141,7 @@ impl Histogram {
         result
     }
 
-    /// Observes the seconds since `start`.
+    /// Records the seconds that have elapsed since `start` in this histogram.
     pub fn observe_since(&self, start: Instant) {
         self.observe(start.elapsed().as_secs_f64());
     }

@@ -59,7 +59,8 @@ impl Families {
     }
 }
 
-/// The start times of the work in progress. They are exported as the sum of their ages, or with `LONGEST` as the largest age.
+/// The start times of the items that a work queue's workers are processing. The exported metric is the sum of their ages or, if `LONGEST`
+/// is set, the largest age.
 struct Starts<const LONGEST: bool>(Mutex<Vec<Instant>>);
 
 impl<const LONGEST: bool> Value for Starts<LONGEST> {

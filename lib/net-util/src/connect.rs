@@ -19,7 +19,8 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of addresses that [`try_last`] remembers.
 const MAX_FAILED: usize = 64;
 
-/// The addresses that this process has passed to [`try_last`], the most recent one last.
+/// The server addresses that new connections try last, because a caller passed them to [`try_last`] after a failure. The most recent one is
+/// at the end.
 static FAILED: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
 /// Opens a TCP connection to the first address of `host` that accepts it.
@@ -128,7 +129,7 @@ fn in_order(found: Vec<SocketAddr>, failed: &[SocketAddr]) -> Vec<SocketAddr> {
     ranked.into_iter().map(|(_, address)| address).collect()
 }
 
-/// Combines the errors of all addresses into one, which has the kind of the earliest.
+/// Combines the connection errors for all addresses of a host into one error, which has the `ErrorKind` of the earliest.
 fn combined(mut errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
     let kind = match errors.as_slice() {
         [] => return io::Error::new(ErrorKind::NotFound, "no such host"),

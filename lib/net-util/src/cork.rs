@@ -12,15 +12,15 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The size from which a single write bypasses the buffer, provided that the buffer is empty.
+/// A write of at least this many bytes goes directly to the connection instead of being buffered, provided that the buffer is empty.
 const DIRECT_BYTES: usize = 16 * 1024;
-/// The buffer capacity that is kept after a flush, in bytes.
+/// The capacity, in bytes, to which a connection's write buffer shrinks after a flush.
 const RETAINED_BYTES: usize = 16 * 1024;
 
 struct Buffered<IO> {
     io: IO,
     out: Vec<u8>,
-    /// The number of bytes of `out` that were already written to the connection.
+    /// How many bytes at the start of the write buffer have already been sent on the connection.
     written: usize,
     limit: usize,
 }

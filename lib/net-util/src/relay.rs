@@ -10,7 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// How long a slow peer is given to read the last bytes. kubectl itself gives up after a minute without a response to its pings.
+/// How long a slow peer gets to read the last bytes of a relayed connection before it is closed. kubectl itself gives up after a minute
+/// without a response to its pings.
 const LINGER: Duration = Duration::from_secs(60);
 /// The size of the buffer with which bytes are relayed.
 const CHUNK_BYTES: usize = 32 << 10;

@@ -9,7 +9,8 @@ use crate::state::{State, Update};
 
 /// The limit on the total size of one namespace's NetworkPolicies, as counted by [`Policy::entries`].
 pub const MAX_NAMESPACE_ENTRIES: usize = 100_000;
-/// The name of the deny-all policy that replaces the policies of a namespace over the limit. No real object can have this name.
+/// The name of the deny-all policy that replaces a namespace's NetworkPolicies when their total size exceeds the limit. No real object can
+/// have this name.
 const CLOSED: &str = "(too large)";
 
 impl Policy {
@@ -74,7 +75,7 @@ impl Budget {
         Some(updates)
     }
 
-    /// Records the size of a policy, and returns the new total of its namespace.
+    /// Records the size of the NetworkPolicy `key`, and returns the new total size of all policies in its namespace.
     fn count(&mut self, key: &Key, size: usize) -> usize {
         let before = self.policies.remove(key).unwrap_or(0);
         let sum = self.namespaces.remove(&key.namespace).unwrap_or(0) + size - before;

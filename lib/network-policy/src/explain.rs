@@ -11,18 +11,19 @@ use crate::state::State;
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint<'a> {
     pub ip: IpAddr,
-    /// The pod that has this address in the pod network.
+    /// The pod at this end of the connection, or `None` if no pod in the pod network has its address.
     pub pod: Option<&'a Pod>,
 }
 
-/// The first packet of a connection, after a Service's address has been translated.
+/// A network connection to check against the NetworkPolicies. It is described by its first packet, after a Service's address has been
+/// translated to an endpoint's.
 #[derive(Debug, Clone, Copy)]
 pub struct Connection<'a> {
     pub from: Endpoint<'a>,
     pub to: Endpoint<'a>,
     pub protocol: Protocol,
     pub port: u16,
-    /// Whether the source is the destination's node.
+    /// Whether the connection comes from the node on which the destination pod runs.
     pub is_from_own_node: bool,
 }
 
@@ -31,7 +32,7 @@ pub struct Connection<'a> {
 enum Verdict<'a> {
     /// NetworkPolicies do not apply to this end of the connection, for the given reason.
     Exempt(&'static str),
-    /// One finding for each policy that isolates the pod. The list is empty if the pod is not isolated.
+    /// How each NetworkPolicy that isolates the pod matches the connection. The list is empty if no policy isolates the pod.
     Policies(Vec<Finding<'a>>),
 }
 
@@ -67,7 +68,8 @@ impl Verdict<'_> {
     }
 }
 
-/// The verdicts at both ends of a connection, which must both allow it. It prints as a report.
+/// An explanation of whether NetworkPolicies allow a connection. It holds the verdicts for the source's egress and the destination's
+/// ingress, which must both allow it. `Display` prints it as a report.
 #[derive(Debug)]
 pub struct Explanation<'a> {
     connection: Connection<'a>,

@@ -93,7 +93,7 @@ impl<'de> Deserialize<'de> for Cidr {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Peer {
-    /// Every address: the rule names no peers.
+    /// Matches every address. It stands for a NetworkPolicy rule that names no peers.
     Any,
     /// An `ipBlock`: the addresses in `cidr` that are not in `except`.
     Block { cidr: Cidr, except: Vec<Cidr> },
@@ -113,11 +113,11 @@ pub enum Ports {
     All,
     /// An inclusive range of ports. Both ends are equal for a single port.
     Range(u16, u16),
-    /// A named port, which is looked up in the destination pod.
+    /// A port that a NetworkPolicy gives by name. Its number is looked up in the destination pod.
     Named(String),
 }
 
-/// An entry of a rule's `ports`.
+/// One entry in the `ports` of a NetworkPolicy rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Port {
     pub protocol: Protocol,
@@ -127,9 +127,9 @@ pub struct Port {
 /// An ingress or egress rule of a NetworkPolicy, which allows connections with any of `peers` to any of `ports`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rule {
-    /// The allowed peers. An empty list allows nothing; see [`Peer::Any`].
+    /// The peers that this NetworkPolicy rule allows. An empty list allows none, and [`Peer::Any`] allows all.
     pub peers: Vec<Peer>,
-    /// The allowed ports. An empty list allows every port and protocol.
+    /// The ports that this NetworkPolicy rule allows. An empty list allows every port and protocol.
     pub ports: Vec<Port>,
 }
 

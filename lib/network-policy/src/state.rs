@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::pod::{Key, Namespace, Pod};
 use crate::policy::{Peer, Policy};
 
-/// The URL path at which masters stream one [`Message`] per line.
+/// The URL path at which masters stream NetworkPolicy updates to nodes, as one [`Message`] per line.
 pub const PATH: &str = "/xebec/network-policies";
 
 /// How often a master that has a quorum sends [`Message::Heartbeat`].
@@ -92,7 +92,7 @@ impl State {
 }
 
 impl Peer {
-    /// Returns whether the peer matches `ip` by address alone. Peers that select pods never do.
+    /// Returns whether this NetworkPolicy peer matches `ip` by address alone. A peer that selects pods or namespaces never does.
     pub fn contains(&self, ip: std::net::IpAddr) -> bool {
         match self {
             Self::Any => true,

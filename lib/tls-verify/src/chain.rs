@@ -21,7 +21,7 @@ pub enum Usage {
     Client,
 }
 
-/// The CAs that a chain may end at.
+/// The trusted CAs against which certificate chains are verified.
 #[derive(Debug)]
 pub struct TrustedCas {
     cas: Vec<Ca>,

@@ -57,7 +57,8 @@ fn encode(tag: u8, members: &[&[u8]]) -> Vec<u8> {
 }
 
 impl<'a> Normalized<'a> {
-    /// Creates the normalized copy, leaving out the extensions in `without`. Returns `None` if `original` is not a certificate.
+    /// Copies an X.509 certificate into a form that webpki accepts, leaving out the extensions in `without`. Returns `None` if `original`
+    /// is not a certificate.
     pub(super) fn new(original: &'a [u8], without: &[ExtensionId]) -> Option<Self> {
         let [signed, algorithm, signature] = members(original)?[..] else {
             return None;

@@ -23,7 +23,8 @@ pub struct RequestClientCert {
 }
 
 impl RequestClientCert {
-    /// Creates the verifier. `hints` are the subjects of the CAs whose certificates clients should send.
+    /// Creates a verifier that asks TLS clients for a certificate but does not check its chain. `hints` are the subjects of the CAs whose
+    /// certificates clients should send.
     pub fn new(hints: Vec<DistinguishedName>) -> Self {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         Self { algorithms, hints }

@@ -3,7 +3,8 @@
 
 use features::Switch;
 
-/// Returns the reasons why items of a `featureGates` list have no effect, or `None` if all of them match what Xebec does anyway.
+/// Returns a message that explains why items of a kubelet's `featureGates` list have no effect. Returns `None` if every item asks for what
+/// Xebec does anyway.
 pub(super) fn without_effect(list: &str) -> Option<String> {
     let reasons = Switch::list(list).filter_map(|item| {
         match item.and_then(|item| item.check_any().map(|()| item)) {

@@ -15,7 +15,7 @@ use super::{Effect, Given, Notice, Row, Syntax, unknown};
 pub const DEFAULT_FOLDER: &str = "/etc/xebec/kubelet.conf.d";
 const KIND: &str = "KubeletConfiguration";
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
-/// The fields in which the kubelet treats 0 as the default. kubeadm writes 0 into them.
+/// The KubeletConfiguration fields in which 0 means the default value. kubeadm writes 0 into them.
 const ZERO_IS_DEFAULT: [&str; 5] = [
     "cpuManagerReconcilePeriod",
     "evictionPressureTransitionPeriod",
@@ -31,7 +31,8 @@ struct Field {
     file: PathBuf,
 }
 
-/// Returns the settings of the configuration file and the drop-in files. Only the default drop-in folder may be missing.
+/// Reads the kubelet settings from the KubeletConfiguration `file` and from the drop-in files in `folder`. A missing path is an error,
+/// unless it is the default drop-in folder.
 pub(super) fn read(
     file: Option<&Path>,
     folder: Option<&Path>,
@@ -176,7 +177,8 @@ fn merge(
 }
 
 impl Field {
-    /// Converts this field of a configuration file to an explicitly set value. Returns `None` if the field's value stands for the default.
+    /// Converts a field that was read from a KubeletConfiguration file to a user-specified setting. Returns `None` if the field's value
+    /// only stands for the default, as null does.
     fn given(&self) -> Result<Option<Given>> {
         let Self { row, value, file } = self;
         let source = format!("{} in {}", row.field, file.display());

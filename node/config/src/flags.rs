@@ -38,7 +38,7 @@ pub fn flags() -> impl Iterator<Item = Flag> {
 }
 
 impl Flag {
-    /// The flag's value in these settings.
+    /// Returns the value that this flag has in the kubelet `settings`, as text.
     pub fn text(&self, settings: &Settings) -> String {
         (self.access.get)(settings)
     }

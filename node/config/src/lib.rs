@@ -76,8 +76,8 @@ enum Effect {
     Sets(OwnFlag, Access),
     /// The setting accepts any value but has no effect, for the given reason.
     Needless(&'static str),
-    /// The setting accepts any list of feature gates, and changes nothing. A warning is given for each item that does not match what Xebec
-    /// does anyway.
+    /// This kubelet setting accepts any list of feature gates, but has no effect. Each item that asks for something other than Xebec's
+    /// actual behavior causes a warning.
     FeatureGates,
     /// The setting supports only the listed values, which match Xebec's behavior. Any other value is reported with the given advice.
     Only(&'static [&'static str], &'static str, Otherwise),
@@ -87,7 +87,7 @@ enum Effect {
 #[derive(Debug, PartialEq, Eq)]
 enum Otherwise {
     Warn,
-    /// The agent refuses to start, because ignoring the unsupported value would be unsafe.
+    /// The agent refuses to start if this kubelet setting has an unsupported value, because ignoring the value would be unsafe.
     Refuse,
 }
 
@@ -125,12 +125,12 @@ impl Row {
 struct Given {
     row: &'static Row,
     text: String,
-    /// The flag, or the field and file, from which the value came, for messages.
+    /// Where this setting's value came from, for error messages: a flag, or a field and its configuration file.
     source: String,
 }
 
 impl Given {
-    /// Returns why this value is not supported, if its setting allows only fixed values and this is none of them.
+    /// Returns an error message if the kubelet setting is supported only with certain values, and the given value is not one of them.
     fn unsupported(&self) -> Option<String> {
         let Effect::Only(accepted, advice, _) = &self.row.effect else {
             return None;
@@ -235,7 +235,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Applies the defaults that depend on other settings. `is_given` returns whether the user has set the named field explicitly.
+    /// Applies those defaults of the kubelet settings that depend on other settings. `is_given` returns whether the user has set the named
+    /// field explicitly.
     fn complete(&mut self, is_given: impl Fn(&str) -> bool) -> Result<()> {
         let config = &mut self.config;
         if self.merge_default_eviction_settings {

@@ -15,13 +15,13 @@ pub enum Syntax {
     /// A map of keys to values. A flag writes it as `a=1,b=2`, where this character stands between each key and its value. A configuration
     /// file writes it as a map.
     Pairs(char),
-    /// Key-value pairs, which are merged from all sources of settings instead of replacing each other.
+    /// The setting is a map of labels. Labels from flags and configuration files are merged, instead of one source replacing another.
     Labels,
-    /// `KEY=VALUE:EFFECT,…` in a flag, and a list of objects in a file.
+    /// The setting is a list of node taints, written as `KEY=VALUE:EFFECT,…` in a flag and as a list of objects in a configuration file.
     Taints,
     /// Grace periods by pod priority. They are written as `PRIORITY=SECONDS,…` in a flag, and as a list of objects in a configuration file.
     Priorities,
-    /// The setting's value may have any form. It is not parsed, and is only checked for being empty.
+    /// The kubelet setting accepts a value of any form. The value is not parsed, and is only checked for being empty.
     Any,
 }
 

@@ -48,7 +48,8 @@ fn print<'a, T>(value: &'a T, print: impl Fn(&'a T) -> String) -> String {
     print(value)
 }
 
-/// Creates the row of a setting. `names` are the field of a KubeletConfiguration, the kubelet's flag, and Xebec's flag.
+/// Creates a row of the table of kubelet settings. `names` are the setting's KubeletConfiguration field, its kubelet flag and its Xebec
+/// flag.
 const fn row(
     names: [&'static str; 3],
     syntax: Syntax,

@@ -123,7 +123,8 @@ pub(super) fn size_text(bytes: &u64) -> String {
     Quantity::from_integer(bytes, QuantityFormat::BinarySi).to_string()
 }
 
-/// Parses a path and makes it absolute, because other processes read it. Returns `None` if `text` is empty.
+/// Parses a kubelet setting that is a path, and makes it absolute because it is passed to other processes. Returns `None` if `text` is
+/// empty.
 pub(super) fn path(text: &str) -> Result<Option<PathBuf>> {
     let path = (!text.is_empty()).then(|| std::path::absolute(text));
     Ok(path.transpose()?)

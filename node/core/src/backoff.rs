@@ -30,7 +30,7 @@ impl Backoff {
         }
     }
 
-    /// Returns the time until which to wait after a failure at `event`, or `None` if no wait is needed.
+    /// Returns when the backoff ends for a failure that happened at the time `event`, or `None` if a retry need not wait.
     pub fn until(&self, event: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // An event in the future means that the clock was set back.
         if self.expired(event) || event > now + INITIAL {

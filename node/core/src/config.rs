@@ -33,7 +33,7 @@ pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
 /// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
 #[derive(Clone)]
 pub enum Pem {
-    /// The path of a file that holds the PEM data.
+    /// The path of a file that holds PEM certificates or a PEM key.
     Path(PathBuf),
     /// The PEM text itself.
     Inline(String),
@@ -62,7 +62,7 @@ impl std::fmt::Debug for Pem {
 /// A certificate chain and its private key.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Certificate, then intermediates.
+    /// The certificate chain: the leaf certificate, followed by any intermediate certificates.
     pub cert: Pem,
     /// Private key (PKCS#8, PKCS#1 or SEC1).
     pub key: Pem,

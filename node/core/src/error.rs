@@ -21,7 +21,7 @@ pub enum AgentError {
     /// An operation on one of the agent's own files or directories failed.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// The path of the file or directory.
+        /// The path of the file or directory on which the failed operation was tried.
         path: PathBuf,
         /// The underlying error.
         #[source]
@@ -45,7 +45,7 @@ pub enum AgentError {
     /// Another machine has the node's name.
     #[error(transparent)]
     NameTaken(#[from] NameTaken),
-    /// The API rejects the node.
+    /// The API server rejected the registration of this node.
     #[error("register node {name}: {source}")]
     Register {
         /// The node's name.
@@ -71,7 +71,8 @@ impl AgentError {
         move |source| AgentError::Io { path, source }
     }
 
-    /// Returns a function that wraps a gRPC error with the path of the directory whose volumes cannot be used.
+    /// Returns a function that converts a gRPC error about the volumes in the directory `path` into an agent error that names the
+    /// directory.
     pub fn volumes(path: &std::path::Path) -> impl FnOnce(tonic::Status) -> AgentError {
         let failed = AgentError::io(path);
         move |status| failed(std::io::Error::other(status.message().to_string()))

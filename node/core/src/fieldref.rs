@@ -18,7 +18,7 @@ pub struct NodeFields {
     pub host_ips: Vec<String>,
     /// The pod's addresses, known once its sandbox runs.
     pub pod_ips: Vec<String>,
-    /// The node's allocatable CPU in millicores, which is shown for containers without a limit.
+    /// The node's allocatable CPU in millicores. The downward API reports it as the limit of a container that has no CPU limit.
     pub cpu_millis: i64,
     pub memory_bytes: i64,
     pub ephemeral_storage_bytes: i64,

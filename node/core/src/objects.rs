@@ -73,7 +73,8 @@ where
         }
     }
 
-    /// Sets the objects that a pod references to exactly `names`; `changed` is notified whenever one of them changes.
+    /// Sets the objects of this kind, such as Secrets, that are watched for a pod to exactly `names`. `changed` is notified whenever one of
+    /// them changes.
     pub fn hold(
         &self,
         pod_uid: &str,

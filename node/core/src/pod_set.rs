@@ -19,7 +19,7 @@ pub trait PodSet: Send + Sync {
     fn is_synced(&self) -> bool;
     /// Resolves once [`Self::is_synced`] is true.
     fn synced(&self) -> BoxFuture<'static, ()>;
-    /// Wakes a pod's worker; false if there is none.
+    /// Wakes the worker of the pod with this uid. Returns false if the pod has no worker.
     fn wake(&self, uid: &str) -> bool;
     /// Terminates a pod and marks it Failed, unless it has already terminated. This takes effect at the call and needs no master. The
     /// future resolves when the pod's containers and sandbox have stopped.

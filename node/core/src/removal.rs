@@ -14,7 +14,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The maximum recursion depth of a removal. Each level uses open files and stack space, and pods may nest directories without limit.
+/// The maximum recursion depth when a directory tree is removed. Each level uses open files and stack space, and pods may nest directories
+/// without limit.
 const MAX_DEPTH: usize = 100;
 
 /// Removes a directory recursively; a missing directory is not an error. Fails at the first mount point, because the kernel refuses to open

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, Default)]
 pub struct Shutdown {
     requested: watch::Sender<bool>,
-    /// Whether the agent's service itself is being stopped, which logind cannot cancel.
+    /// Whether the shutdown is final because the agent's own service is being stopped. Unlike a shutdown that logind announces, it cannot
+    /// be cancelled.
     is_final: Arc<AtomicBool>,
     /// The time that a shutdown of the machine may need to stop the node's pods. It is `None` if there is nothing to wait for: either the
     /// pods have already stopped, or a shutdown would currently leave them running.

@@ -24,7 +24,8 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// Returns an empty task set, and the receiver of the outcome that is passed to [`Self::end`].
+    /// Creates an empty set of the agent's supervised tasks. Also returns a receiver for the result with which a task ends the agent
+    /// through [`Self::end`].
     pub fn new(health: Health, stop: CancellationToken) -> (Self, mpsc::Receiver<Outcome>) {
         let (outcome, ended) = mpsc::channel(1);
         let tasks = Self {

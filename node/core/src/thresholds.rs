@@ -138,7 +138,7 @@ impl Thresholds {
         Self::DEFAULT_HARD.parse().expect("the default is valid")
     }
 
-    /// The signals that have a threshold.
+    /// Returns the eviction signals that have an enabled threshold.
     pub fn signals(&self) -> impl Iterator<Item = Signal> {
         self.active().map(|(signal, _)| signal)
     }
@@ -157,7 +157,7 @@ impl Thresholds {
         found.map_or(0, |(_, amount)| amount.of(all))
     }
 
-    /// Returns how much of a resource with the capacity `all` must stay free, according to its strictest threshold.
+    /// Returns how much of a node resource must stay free to satisfy its strictest eviction threshold. `all` is the resource's capacity.
     pub fn least(&self, resource: Resource, all: u64) -> u64 {
         let of_it = self.active().filter(|(s, _)| s.resource() == resource);
         of_it.map(|(_, amount)| amount.of(all)).max().unwrap_or(0)

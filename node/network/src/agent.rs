@@ -18,9 +18,9 @@ pub struct HostPort {
     pub host_port: u16,
     /// The transport protocol.
     pub protocol: Protocol,
-    /// The pod's address.
+    /// The address of the pod to which the host port is forwarded.
     pub pod_ip: IpAddr,
-    /// The port in the pod.
+    /// The pod's port to which the host port is forwarded.
     pub container_port: u16,
 }
 
@@ -30,8 +30,8 @@ pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-    /// Sets the DNS redirects, which the service proxy is given in addition to the pods' host ports. They redirect DNS queries if another
-    /// program uses port 53.
+    /// Sets the port redirects that send cluster DNS queries to another port when some other program uses port 53. The service proxy
+    /// installs them together with the pods' host ports.
     fn set_dns_redirects(&self, redirects: Vec<HostPort>);
 
     /// Returns once a pod with `hostNetwork` has declared this port.

@@ -41,19 +41,19 @@ pub enum AnnounceError {
     /// The address is in no local subnet, and ARP and NDP reach only the local link.
     #[error("no Ethernet interface of this machine is in the subnet of {0}")]
     NoSubnet(IpAddr),
-    /// The address is already this machine's own address on the named interface.
+    /// The IP address cannot be announced, because it is already this machine's own address on the named interface.
     #[error("{0} is this machine's own address on {1}")]
     Assigned(IpAddr, String),
-    /// Another host responds to ARP or NDP for the address.
+    /// The IP address cannot be announced, because the host with this MAC address already responds to ARP or NDP for it.
     #[error("{0} is in use by the host with the MAC address {mac}", mac = packets::mac_text(.1))]
     InUse(IpAddr, [u8; 6]),
-    /// The address is the subnet's network address or broadcast address.
+    /// The IP address cannot be announced, because it is the network address or broadcast address of this subnet.
     #[error("{0} is reserved in the subnet {1}")]
     Reserved(IpAddr, ipnet::IpNet),
     /// The kernel refused a packet socket or a packet.
     #[error("cannot use a packet socket")]
     Socket(#[from] std::io::Error),
-    /// The link is down, or the kernel refused the address.
+    /// The IP address cannot be announced, because the network interface is down or the kernel refused to assign the address.
     #[error(transparent)]
     Network(#[from] NetworkError),
 }

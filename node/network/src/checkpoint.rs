@@ -48,7 +48,8 @@ impl Checkpoint {
         let _ = std::fs::remove_file(&self.0);
     }
 
-    /// Saves the value of `current` whenever it has changed, and a last time at `stop`. `current` returns `None` while nothing is known.
+    /// Periodically writes the value that `current` returns to this checkpoint file if it has changed, and does so once more when `stop` is
+    /// cancelled. Nothing is written while `current` returns `None`.
     pub(crate) async fn keep_saved<T>(
         &self,
         stop: &CancellationToken,

@@ -26,23 +26,23 @@ pub(crate) fn dns_source(pod_cidr: IpNet) -> Option<IpAddr> {
     is_unused.then(|| pod_cidr.broadcast())
 }
 
-/// How Service rules reach the kernel.
+/// The packet filter with which the service proxy installs the rules for Services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProxyMode {
-    /// Applies the rules in one `nft` transaction.
+    /// The service proxy installs its rules with nftables, in one `nft` transaction.
     #[default]
     Nftables,
-    /// Applies the rules with one run of `iptables-restore`.
+    /// The service proxy installs its rules with iptables, in one run of `iptables-restore`.
     Iptables,
 }
 
 /// How packets reach the pods of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
-    /// Uses direct routes where they are verified to work, and VXLAN elsewhere.
+    /// Pod traffic to other nodes uses direct routes where they are verified to work, and VXLAN elsewhere.
     #[default]
     Auto,
-    /// Uses direct routes with the other node's address as the gateway.
+    /// Pod traffic to another node uses a direct route, with that node's address as the gateway.
     Routes,
     /// Always sends pod traffic to other nodes through VXLAN.
     Vxlan,

@@ -52,7 +52,7 @@ pub(crate) struct DnsConfig {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The cluster's domain, without a final dot.
     pub(crate) cluster_domain: String,
-    /// `DATA_DIR/agent`, which identifies the DNS process as this agent's.
+    /// The agent's directory, `DATA_DIR/agent`. It also tells this agent's DNS server process apart from those of other agents.
     pub(crate) agent_dir: PathBuf,
 }
 
@@ -64,7 +64,7 @@ pub enum DnsError {
     Listen {
         /// The address that could not be bound.
         address: SocketAddr,
-        /// `UDP` or `TCP`.
+        /// The protocol of the DNS socket that could not be bound: `UDP` or `TCP`.
         protocol: &'static str,
         /// The I/O error.
         #[source]

@@ -17,7 +17,8 @@ const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 pub enum ScheduleError {
     #[error("empty spec string")]
     Empty,
-    /// The text has a time zone but no schedule. Upstream's parser panics here, and its API server passes the panic's text on.
+    /// The cron schedule consists of only a time zone prefix. Upstream's parser panics on that, and its API server returns the panic's text
+    /// as the error.
     #[error("invalid schedule format: runtime error: slice bounds out of range [:-1]")]
     ZoneAlone,
     #[error("provided bad location {0}: unknown time zone {0}")]

@@ -20,7 +20,7 @@ use crate::tls;
 
 /// How long one server may take to accept a connection, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay after which the next server is tried in parallel with those that have not responded yet.
+/// How long a connection attempt to one API server runs before the next API server is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector. Fails if the certificates are unusable now; they are read again for each connection.
+    /// Creates a connector to the API servers. Fails if the certificates are unusable now. They are read again for each connection.
     pub(super) fn new(servers: Servers, ca: Pem, identity: Identity) -> Result<Self, AgentError> {
         let connector = Connector {
             servers,
@@ -56,7 +56,8 @@ impl Connector {
     }
 }
 
-/// Connects to the servers with staggered starts, and returns the first that succeeds. The error names every server with its own cause.
+/// Connects to the API servers with staggered starts, and returns the first connection that succeeds. If all fail, the error names every
+/// server with its own cause.
 async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
     servers: Vec<Server>,
     open: impl Fn(Server) -> F,
@@ -96,7 +97,7 @@ async fn open_at(
     Ok(ApiStream(TokioIo::new(stream.await?), Arc::new(socket)))
 }
 
-/// A TLS stream, and a second handle of its socket by which others can close it.
+/// A TLS connection to the API server, with a second handle to its socket through which another task can close it.
 pub(super) struct ApiStream(TokioIo<TlsStream<TcpStream>>, Arc<std::net::TcpStream>);
 
 impl hyper::rt::Read for ApiStream {

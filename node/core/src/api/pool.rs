@@ -24,10 +24,10 @@ use tower::BoxError;
 const STREAMS_PER_CONNECTION: usize = 90;
 /// The interval at which an idle connection is pinged, so that a dead master is noticed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// The time after which an unanswered ping closes the connection, and with it its watches.
+/// How long an HTTP/2 ping to the API server may go unanswered before the connection is closed, which also ends the watches on it.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A shared attempt to open a connection. All requests that wait for it get the same outcome.
+/// An HTTP/2 connection to the API server, which may still be opening. All requests that wait for it get the same outcome.
 type Connection = Shared<BoxFuture<'static, Result<SendRequest<Body>, Arc<io::Error>>>>;
 
 pub(super) struct Pool {
@@ -87,7 +87,8 @@ impl Pool {
         }
     }
 
-    /// Returns the oldest connection that has a free stream, so that newer ones become idle and are closed.
+    /// Returns the oldest HTTP/2 connection to the API server that has a free stream, or opens a new one. Preferring old connections lets
+    /// newer ones become idle and be closed.
     fn acquire(&self) -> Arc<Connection> {
         let streams = |connection: &Arc<Connection>| Arc::strong_count(connection) - 1;
         let mut connections = self.connections.lock();

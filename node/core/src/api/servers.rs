@@ -86,8 +86,8 @@ impl Servers {
         })
     }
 
-    /// Replaces the list with the servers that the cluster names, followed by the configured ones as a last resort. Returns whether the
-    /// list changed.
+    /// Replaces the list of known API servers with `found`, the addresses that were learned from the cluster. The configured servers are
+    /// appended as a last resort. Returns whether the list changed.
     pub fn learn(&self, found: Vec<(std::net::IpAddr, u16)>) -> bool {
         let server = |(ip, port): (std::net::IpAddr, u16)| Server {
             host: ip.to_string(),
@@ -110,7 +110,7 @@ impl Servers {
         true
     }
 
-    /// Notifies when the list changes.
+    /// Returns a receiver that is notified when the list of API servers changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -126,8 +126,8 @@ impl Servers {
         list[self.current.load(Ordering::Relaxed) % list.len()].url()
     }
 
-    /// Records a new connection to `server`, and closes the connections to all other servers. Heartbeats and watches must use the same
-    /// server, because otherwise a successful heartbeat would not show that the watches work.
+    /// Records a new connection to the API server `server`, and closes the connections to all other API servers. Heartbeats and watches
+    /// must use the same server, because otherwise a successful heartbeat would not show that the watches work.
     pub(super) fn connected(&self, server: Server, socket: &Arc<TcpStream>) {
         let mut open = self.open.lock();
         if let Some(index) = self.list.read().iter().position(|known| *known == server) {
@@ -141,12 +141,12 @@ impl Servers {
         open.sockets.push(Arc::downgrade(socket));
     }
 
-    /// Closes all connections. New ones present the client certificate that is then on disk.
+    /// Closes all connections to the API server, so that requests reconnect with the client certificate that is then on disk.
     pub fn reconnect(&self) {
         self.open.lock().close();
     }
 
-    /// Switches to the next server after repeated failures, if a new connection could help with this error.
+    /// Switches to the next API server and reconnects, if a new connection could help with `error`. Call it after repeated failures.
     pub fn fail_over(&self, error: &kube::Error) {
         let helps = match super::code(error) {
             Some(401) => true,

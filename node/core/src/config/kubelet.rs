@@ -35,7 +35,7 @@ pub enum CgroupDriver {
     Systemd,
 }
 
-/// Whether containers get CPUs of their own.
+/// The CPU manager's policy, which decides whether containers can get exclusive CPUs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum CpuManagerPolicy {
     #[default]

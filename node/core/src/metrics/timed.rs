@@ -19,7 +19,7 @@ pub struct Timed<S> {
 }
 
 impl<S> Timed<S> {
-    /// Wraps a client of the container runtime.
+    /// Wraps a client of the container runtime so that its calls are recorded in the metrics.
     pub fn runtime(client: S) -> Timed<S> {
         Timed {
             client,
@@ -27,7 +27,7 @@ impl<S> Timed<S> {
         }
     }
 
-    /// Wraps a client of the API server.
+    /// Wraps a client of the API server so that its calls are recorded in the metrics.
     pub fn api(client: S) -> Timed<S> {
         Timed {
             client,

@@ -116,7 +116,7 @@ pub fn pod_resources(pod: &Pod) -> PodResources {
     }
 }
 
-/// A request of CPU in millicores and memory in bytes.
+/// An amount of CPU in millicores and of memory in bytes, as a request or a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amount {
     pub cpu: i64,
@@ -124,7 +124,7 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// Returns whether this amount has more CPU or more memory than `other`.
+    /// Returns whether these requests or limits have more CPU or more memory than `other`.
     pub fn exceeds(self, other: Amount) -> bool {
         self.cpu > other.cpu || self.memory > other.memory
     }

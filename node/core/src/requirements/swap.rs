@@ -19,7 +19,8 @@ fn memory_request(container: &Container) -> i64 {
 }
 
 impl Swap {
-    /// Returns the container's swap limit in bytes: the same share of the swap as the container requests of the memory.
+    /// Returns a container's swap limit in bytes. The container gets the same fraction of the node's swap as it requests of the node's
+    /// memory.
     pub fn limit(self, pod: &Pod, container: &Container) -> u64 {
         let requested = memory_request(container);
         let is_fixed =

@@ -12,7 +12,7 @@ const PAGE_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Throttling {
-    /// The fraction of the way from the memory request to the limit at which throttling begins, from 0 to 1.
+    /// The point between a container's memory request (0) and its memory limit (1) at which the kernel begins to throttle it.
     pub factor: f64,
     /// The node's memory in bytes, minus the reserved memory. It is used as the memory limit when `memory.high` is computed for a container
     /// that has no limit.

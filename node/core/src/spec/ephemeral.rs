@@ -27,8 +27,8 @@ pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     target.filter(|t| !t.is_empty())
 }
 
-/// Converts an ephemeral container, copying every field but the target. Fields that the API rejects on ephemeral containers (ports, probes,
-/// hooks, resources) are unset.
+/// Converts an ephemeral container to a regular `Container`, copying every field except `targetContainerName`. Fields that the API rejects
+/// on ephemeral containers (ports, probes, hooks, resources) are unset.
 fn as_container(container_spec: &EphemeralContainer) -> Container {
     let own = container_spec.clone();
     Container {

@@ -71,8 +71,8 @@ pub(super) fn candidates(state: &ServiceState, own: &OwnState<'_>) -> Candidates
 }
 
 impl OwnState<'_> {
-    /// Returns how well this node would serve a Service, or `None` if it cannot. With `externalTrafficPolicy: Local` the node needs an
-    /// endpoint that is still serving (KEP-1669).
+    /// Rates how suitable this node is to announce a Service's load balancer address, or returns `None` if it cannot serve the Service.
+    /// With `externalTrafficPolicy: Local` the node needs an endpoint that is still serving (KEP-1669).
     fn fitness(&self, service: &ServiceInfo, mut endpoints: Vec<&Endpoint>) -> Option<Fitness> {
         let fails = |checks: &[&str]| {
             self.problems

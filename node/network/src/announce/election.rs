@@ -22,24 +22,26 @@ const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
 /// The time without an advertisement after which the node that holds an address counts as gone. It corresponds to three missed
 /// advertisements.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before the candidate with the lowest priority takes a free address.
+/// How long the node with the lowest election priority waits before it takes a load balancer address that has no holder. Nodes with a
+/// higher priority wait less.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// How long to wait for a reply when probing whether another host uses an IP address, in the case that the node that held the address has
 /// stopped advertising it. A short wait is enough, because no other host can have used the address while that node held it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The number of probes for an address that no node has held recently. This number, `PROBE_INTERVAL` and `ANNOUNCE_WAIT` follow
-/// `PROBE_NUM`, `PROBE_MIN` and `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host that uses the address responds late.
+/// The number of address conflict probes that a node sends before it takes a load balancer address that no node has held recently. This
+/// number, `PROBE_INTERVAL` and `ANNOUNCE_WAIT` follow `PROBE_NUM`, `PROBE_MIN` and `ANNOUNCE_WAIT` of RFC 5227, because a sleeping host
+/// that uses the address responds late.
 const PROBE_NUM: u32 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
 /// The delay before an address is probed again after another host was found to be using it.
 const CONFLICT_RETRY: Duration = Duration::from_secs(2);
-/// The period within which the holder of an address defends it against only one conflict. At a second conflict within this period it gives
-/// the address up (RFC 5227, 2.4 b).
+/// A node that holds a load balancer address announces it again when another host claims it, but only once in this period. At a second
+/// conflict within the period, the node gives the address up (RFC 5227, 2.4 b).
 const DEFEND_INTERVAL: Duration = Duration::from_secs(12);
-/// How long the node that holds an address must have been less fit for it (a higher penalty) than this node, before this node takes the
-/// address over. Within this time all nodes notice that the masters are gone or back, and the holder's connections can end.
+/// How long a node must be better suited to serve a load balancer address than its current holder, before it takes the address over. The
+/// delay lets all nodes notice that the masters are gone or back, and lets the holder's connections end.
 const PREEMPT_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
@@ -49,8 +51,8 @@ enum State {
         better_since: Option<Instant>,
     },
     Probing {
-        /// The time at which the next conflict probe for the address is sent. After the last probe, it is the time at which this node takes
-        /// the address.
+        /// When this node sends its next probe for other users of the load balancer address. After the last probe, it is when this node
+        /// takes the address.
         next_at: Instant,
         probes_left: u32,
     },
@@ -71,20 +73,21 @@ impl State {
     }
 }
 
-/// This node's candidacy for one address.
+/// This node's state in the election of the node that announces one load balancer address.
 #[derive(Debug)]
 struct Candidacy {
     state: State,
     fitness: Fitness,
     priority: u64,
-    /// Whether the address is known to have been held by a node of this cluster, with no host outside the cluster claiming it since. If
-    /// not, this node probes for address conflicts in full before it takes the address.
+    /// Whether a node of this cluster is known to have held the load balancer address, and no other host has claimed it since. If not, this
+    /// node runs the full series of address conflict probes before it takes the address.
     had_holder: bool,
 }
 
 impl Candidacy {
-    /// Makes this node a backup for the address. It will try to take the address at `free_at` plus a delay, unless another node takes it
-    /// first. The delay is shorter for a node with a higher priority for the address and without penalties.
+    /// Makes this node a backup in the election for a load balancer address. The node will try to take the address shortly after `free_at`,
+    /// unless another node takes it first. That delay is shorter for a node that has a higher priority and is fully fit to serve the
+    /// address.
     fn wait(&mut self, free_at: Instant, better_since: Option<Instant>) {
         let rank = 1.0 - self.priority as f64 / u64::MAX as f64;
         let rank = rank + f64::from(self.fitness != Fitness::default());
@@ -94,7 +97,8 @@ impl Candidacy {
         };
     }
 
-    /// Returns whether this node may take the address from a holder with `penalty`. A node that reaches no master never preempts.
+    /// Returns whether this node may take a load balancer address from the node that holds it. `penalty` is that holder's score of
+    /// unsuitability, which must be higher than this node's. A node that reaches no master never takes an address from its holder.
     fn may_preempt(&self, penalty: u8) -> bool {
         self.fitness.penalty < penalty.min(WITHOUT_MASTERS) && !self.fitness.is_draining
     }
@@ -135,7 +139,8 @@ impl Election {
         }
     }
 
-    /// Sets the addresses that this node may hold. `had_holder` returns whether any node has recently advertised an address.
+    /// Sets the load balancer addresses for which this node runs in the election. `had_holder` returns whether any node has recently
+    /// advertised that it holds an address.
     pub(super) fn set_candidates(
         &mut self,
         wanted: &BTreeMap<IpAddr, Fitness>,
@@ -193,7 +198,7 @@ impl Election {
         }
     }
 
-    /// Resumes holding an address that this node has kept through a restart of its agent.
+    /// Makes this node the elected holder of a load balancer address that it kept through a restart of its agent.
     pub(super) fn resume(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address) {
             (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now);
@@ -212,8 +217,8 @@ impl Election {
         }
     }
 
-    /// Records that a host which takes no part in the election uses `address`. Returns whether this node holds the address or is about to
-    /// take it.
+    /// Records that a host other than the nodes that elect the holder of the load balancer `address` is using it. Returns whether this node
+    /// holds the address or is about to take it.
     pub(super) fn conflict(&mut self, address: IpAddr, now: Instant) -> bool {
         let Some(own) = self.addresses.get_mut(&address) else {
             return false;
@@ -334,7 +339,7 @@ impl Election {
         self.addresses.get(&address).is_some_and(Candidacy::is_held)
     }
 
-    /// Returns whether this process was stalled for so long that other nodes may have taken over the addresses that it holds.
+    /// Returns whether this process was stalled for so long that other nodes may have taken over its load balancer addresses.
     fn is_stale(&self, now: Instant) -> bool {
         now - self.last_step >= TIMEOUT
     }

@@ -59,7 +59,7 @@ impl Links {
         })
     }
 
-    /// Waits until the interfaces have been read after a change. Cancel safe.
+    /// Waits until the machine's network interfaces have changed and have been listed again. It is cancel safe.
     pub(super) async fn changed(&mut self) {
         loop {
             if let Some(reading) = &mut self.reading {

@@ -21,12 +21,13 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
-/// The first bytes of an advertisement, including the format version.
+/// The first bytes of an advertisement, the packet with which nodes elect the holder of a load balancer address. They include the format
+/// version.
 const MAGIC: &[u8] = b"xebec\x01";
 /// The number of address claims per advertisement packet, which fits into the minimum MTU of IPv6.
 const CLAIMS_PER_PACKET: usize = 70;
 
-/// A packet to send.
+/// An ARP, NDP or election packet to send, with its EtherType and destination MAC address.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Packet {
     pub(super) ether_type: u16,
@@ -188,7 +189,8 @@ pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) address: IpAddr,
-    /// How unsuitable the sender is to hold the address (higher is worse), or `None` if it has just released the address.
+    /// How unsuitable the advertising node is to hold the load balancer address (higher is worse), or `None` if it has just released the
+    /// address.
     pub(super) penalty: Option<u8>,
 }
 

@@ -35,7 +35,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node still counts as the holder of a pool address after its last advertisement, as long as it keeps responding to ARP or NDP
 /// for that address.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
-/// The maximum number of peers that are tracked. Advertisements are not authenticated, so their senders need a limit.
+/// The maximum number of other nodes that are tracked in the elections for load balancer addresses. A limit is needed because their
+/// advertisement packets are not authenticated.
 const MAX_PEERS: usize = 4096;
 /// The minimum time between two Events about the same address conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -183,7 +184,8 @@ struct Announcer {
     links: Links,
     advertisements: PacketSocket,
     arp: PacketSocket,
-    /// The socket for NDP. It is open only while there are IPv6 addresses, because the kernel passes it every IPv6 packet.
+    /// The packet socket on which IPv6 neighbor discovery (NDP) is answered. It is open only while there are IPv6 load balancer addresses,
+    /// because the kernel passes it every IPv6 packet.
     ndp: Option<PacketSocket>,
 }
 

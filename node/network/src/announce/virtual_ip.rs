@@ -80,7 +80,7 @@ impl VirtualIp {
         self.is_handover = true;
     }
 
-    /// Fails if another host responds for the address (RFC 5227).
+    /// Probes `link` for an address conflict (RFC 5227), and fails if another host responds for the virtual IP.
     async fn probe(&self, link: &Link, links: &[Link]) -> Result<(), AnnounceError> {
         self.socket.waiting();
         for _ in 0..PROBES {

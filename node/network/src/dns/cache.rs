@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 
 use super::response::Transport;
 
-/// The longest that a response is kept, as in Kubernetes' usual configuration of CoreDNS.
+/// The longest time for which a DNS response is cached, the same as in Kubernetes' usual configuration of CoreDNS.
 pub(super) const MAX_TTL_SECONDS: u32 = 30;
-/// The most responses that are kept.
+/// The maximum number of responses in the DNS cache.
 const MAX_ENTRIES: usize = 10_000;
-/// The longest response that is kept, in bytes.
+/// The size of the largest DNS response that is cached, in bytes.
 const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// The cache key: a query without its id, and its transport, since a response over TCP may be too long for UDP.

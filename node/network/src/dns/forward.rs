@@ -14,15 +14,15 @@ use super::resolver::Resolver;
 use super::response::Transport;
 use super::wire::{is_truncated, limit_ttls};
 
-/// The number of attempts per resolver for one query.
+/// How many times each upstream resolver is tried for one DNS query.
 const ATTEMPTS: usize = 2;
-/// The deadline of a forwarded query. No resolver is tried after it, since the client has given up.
+/// How long a DNS query may be retried with upstream resolvers. No further resolver is tried after that, since the client has given up.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) force_tcp: bool,
-    /// Whether the first healthy resolver gets all queries. Otherwise queries are distributed round-robin.
+    /// Whether all DNS queries are forwarded to the first healthy upstream resolver. Otherwise they are distributed round-robin.
     pub(super) sequential: bool,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct Options {
 #[derive(Debug)]
 pub(super) struct Forwarder {
     resolvers: Vec<Arc<Resolver>>,
-    /// Whether the host's resolvers are used after the configured resolvers.
+    /// Whether DNS queries are also forwarded to the resolvers in the host's `resolv.conf`, after the explicitly configured ones.
     with_host: bool,
     options: Options,
     turn: AtomicUsize,
@@ -57,7 +57,8 @@ impl Forwarder {
         Forwarder::new(&[], true, options)
     }
 
-    /// Returns the resolvers to try, in order. If all are down, it returns one of them, which may have recovered.
+    /// Returns the upstream DNS resolvers to try for one query, in order. If all are down, it returns one of them, which may have
+    /// recovered.
     fn attempts(&self, host: &ResolvConf) -> Vec<Arc<Resolver>> {
         let mut all = self.resolvers.clone();
         if self.with_host {

@@ -85,7 +85,8 @@ impl Metric {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Series {
     sum: f64,
-    /// The count in each bucket, not cumulative. The last bucket is for values above all bounds, and is the only bucket of a counter.
+    /// The count in each histogram bucket of a DNS metric, not cumulative. The last bucket is for values above all bounds. A counter has
+    /// only that one bucket.
     buckets: Vec<u64>,
 }
 

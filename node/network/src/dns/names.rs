@@ -13,7 +13,7 @@ pub(super) enum NameKind {
     Apex,
     /// The name `dns-version.ZONE`, which reports the version of the DNS specification.
     Version,
-    /// `ns.dns.ZONE`, the name of this server.
+    /// `ns.dns.ZONE`, the name of the cluster's DNS server itself.
     Server,
     /// One of the intermediate names `svc.ZONE`, `pod.ZONE` and `dns.ZONE`, which have subdomains but no records.
     Empty,

@@ -25,7 +25,7 @@ pub(super) enum Outcome {
         target: Name,
         ttl: u32,
     },
-    /// The query must be forwarded to these resolvers, or to the host's if `None`.
+    /// The DNS query must be forwarded to these upstream resolvers. `None` means those in the host's `resolv.conf`.
     Forward(Option<Arc<Forwarder>>),
 }
 

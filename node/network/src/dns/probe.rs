@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 4;
 
-/// Why a probe failed.
+/// The reason why the agent's test query to the cluster DNS failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProbeError {
     #[error("the node does not have the address {}: {source}", address.ip())]
@@ -24,8 +24,8 @@ pub(super) enum ProbeError {
     Silent(SocketAddr),
 }
 
-/// Opens a UDP socket from the server's own address to the server. It fails while that address is not this node's, so no probe leaves the
-/// node.
+/// Opens a UDP socket for probing the cluster DNS at `server`, with the same IP address as its source. It fails while that address is not
+/// assigned to this node, so no probe leaves the node.
 pub(super) fn connect(server: SocketAddr) -> std::io::Result<UdpSocket> {
     connect_from(server.ip(), server)
 }

@@ -21,7 +21,7 @@ use crate::subprocess;
 
 /// The first word of the DNS process's command line.
 const NAME: &str = "xebec-dns";
-/// How long a process may take to finish its queries before it is killed.
+/// How long a DNS server process that is being stopped may take to finish its queries before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Starts the running binary as a DNS process, even if the file at its path was replaced, and returns the connection to it. The process

@@ -13,7 +13,7 @@ use crate::services::{Endpoint, ServiceInfo, ServiceState};
 
 /// The TTL of the cluster's records. It is short, since endpoints come and go.
 pub(super) const TTL_SECONDS: u32 = 5;
-/// The version of the DNS specification that is followed.
+/// The version of the Kubernetes DNS specification that the cluster DNS follows.
 const SPECIFICATION: &str = "1.1.0";
 /// The most records in one response; more would not fit in a message anyway.
 const MAX_RECORDS: usize = 1000;
@@ -21,7 +21,8 @@ const MAX_RECORDS: usize = 1000;
 /// The result of looking up a name in the cluster's records.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Lookup {
-    /// The answer records and their additional records. Without answers, the name exists but has no record of this type.
+    /// The DNS name exists, and these are the answer and additional records for it. There are no answers if the name has no record of the
+    /// queried type.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
@@ -30,7 +31,7 @@ pub(super) enum Lookup {
     Alias(Name),
     /// There is no such name.
     NoName,
-    /// The name is not the cluster's, so upstream resolvers must be queried.
+    /// The DNS name does not belong to the cluster, so the query must be forwarded to the upstream resolvers.
     Elsewhere,
 }
 

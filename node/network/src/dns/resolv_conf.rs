@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::PORT;
 use super::resolver::Resolver;
 
-/// The most resolvers that are read from the file.
+/// The maximum number of DNS resolvers that are read from a `resolv.conf`.
 const MAX_RESOLVERS: usize = 8;
 /// The file in which systemd-resolved lists the real upstream resolvers instead of its own stub.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
@@ -77,7 +77,7 @@ impl ResolvConf {
         );
     }
 
-    /// The resolvers to ask, in order.
+    /// Returns the upstream DNS resolvers that this `resolv.conf` lists, in order.
     pub(super) fn resolvers(&self) -> Vec<Arc<Resolver>> {
         let modified = std::fs::metadata(&self.path).and_then(|metadata| metadata.modified());
         let modified = modified.ok();

@@ -19,9 +19,9 @@ use super::metrics::{Metric, code_label};
 use super::response::Transport;
 use super::wire::is_response_to;
 
-/// How long a query may take.
+/// How long an upstream DNS resolver may take to answer a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of a health check, and also the interval between two health checks.
+/// The timeout of one health check of an upstream DNS resolver, and also the interval between two such checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive failed health checks after which a resolver counts as down.

@@ -38,17 +38,17 @@ pub(super) enum Transport {
 /// The action to take for a query.
 #[derive(Debug)]
 pub(super) enum Decision {
-    /// Send this response.
+    /// Send this DNS response to the client.
     Reply(Box<Message>),
-    /// The query is forwarded to the resolvers in `to`, or to the host's resolvers if that is `None`.
+    /// The DNS query is forwarded to the resolvers in `to`, or to those in the host's `resolv.conf` if `to` is `None`.
     ///
     /// If `chase` is `None`, the query is forwarded unchanged. Otherwise `chase` holds a partial response, and the resolvers are asked for
-    /// the name that it still needs: the target of a CNAME, or a rewritten name.
+    /// the name that is needed to complete it: the target of a CNAME, or a rewritten name.
     Forward {
         to: Option<Arc<Forwarder>>,
         chase: Option<Box<Chase>>,
     },
-    /// Send no response, because responding to a response could loop forever.
+    /// Send no DNS response. The received message is itself a response, and answering it could loop forever.
     Silence,
 }
 
@@ -57,15 +57,15 @@ pub(super) enum Decision {
 #[derive(Debug)]
 pub(super) struct Chase {
     reply: Message,
-    /// The DNS name that the client's response shows for the records from the upstream resolver. It replaces `target`, which is the name
-    /// that is actually looked up upstream.
+    /// The DNS name under which the upstream resolver's records are returned to the client. It may differ from `target`, the name that is
+    /// looked up upstream.
     name: Name,
     pub(super) target: Name,
     pub(super) kind: RecordType,
 }
 
 impl Chase {
-    /// Completes the response with the upstream answer `found`.
+    /// Completes a partial DNS response with `found`, an upstream resolver's answer for the CNAME target or rewritten name.
     pub(super) fn finish(mut self, found: Message) -> Message {
         self.reply.metadata.authoritative = false;
         self.reply.metadata.truncation = found.metadata.truncation;
@@ -83,7 +83,7 @@ impl Chase {
 pub(super) struct Cluster<'a> {
     pub(super) zone: &'a Name,
     pub(super) server: IpAddr,
-    /// The state of the Services, or `None` until it is known.
+    /// The Services from which DNS queries are answered, or `None` until the DNS server has received them.
     pub(super) state: Option<&'a ServiceState>,
     pub(super) custom: &'a Custom,
     pub(super) nodes: &'a NodeNames,

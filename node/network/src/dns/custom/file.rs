@@ -42,7 +42,7 @@ pub(super) struct ZoneFile {
     pub(super) origin: Name,
     soa: Record,
     records: BTreeMap<Name, Vec<Record>>,
-    /// The names that have records, and all intermediate names between them and the origin.
+    /// The DNS names that exist in a zone file: those with records, and all names between them and the zone's origin.
     names: BTreeSet<Name>,
     fallthrough: Vec<Name>,
 }

@@ -13,7 +13,7 @@ use crate::dns::resolv_conf::nameservers;
 #[derive(Debug)]
 enum Target {
     Host,
-    /// The query is forwarded to the cluster DNS itself, so the lookup continues in the main server block of the DNS configuration.
+    /// The Corefile directive `forward` names the cluster DNS itself as its target, so the lookup continues in the main server block.
     Main,
     Resolvers(Arc<Forwarder>),
 }

@@ -7,7 +7,7 @@ use crate::dns::outcome::Outcome;
 
 #[derive(Debug, Default)]
 pub(super) struct Kubernetes {
-    /// The zones of the `kubernetes` directive, without the root zone and the reverse zones.
+    /// The DNS zones that the Corefile directive `kubernetes` lists, without the root zone and the reverse zones.
     domains: Vec<Name>,
 }
 

@@ -22,7 +22,7 @@ enum Pattern {
 pub(super) struct Rewrite {
     from: Pattern,
     to: String,
-    /// Whether later rules are skipped after this rule has matched.
+    /// Whether the later DNS rewrite rules are skipped after this one has matched a query.
     pub(super) is_last: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It does no I/O, and must not depend on the meaning of any directive.
 
-/// The deepest that blocks may be nested.
+/// The maximum nesting depth of `{ … }` blocks in a Corefile.
 const MAX_DEPTH: usize = 8;
 
 /// One directive of a CoreDNS configuration: its name and arguments, which are on one line, and the directives in the block that follows
@@ -20,7 +20,7 @@ impl Directive {
         self.arguments.iter().map(String::as_str).collect()
     }
 
-    /// The name and the arguments.
+    /// Returns the name of this Corefile directive, followed by its arguments.
     pub(super) fn words(&self) -> impl Iterator<Item = &str> {
         let words = std::iter::once(&self.name).chain(&self.arguments);
         words.map(String::as_str)

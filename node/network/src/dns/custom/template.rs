@@ -20,7 +20,7 @@ enum Part {
     Match(usize),
 }
 
-/// The values that are substituted into a template's record.
+/// The values from a DNS query, such as its name and type, that are substituted into the records of the Corefile directive `template`.
 struct Fields<'a> {
     name: &'a str,
     zone: &'a Name,
