@@ -17,7 +17,7 @@ use crate::cluster::ClusterAccess;
 
 pub struct Options {
     pub cluster: ClusterAccess,
-    /// The changes to list or purge.
+    /// The query that selects the entries of the change journal to list or purge.
     pub query: Query,
     /// The namespace whose changes are listed or purged; `None` means the namespace of the kubeconfig's context.
     pub namespace: Option<String>,
@@ -27,7 +27,7 @@ pub struct Options {
     pub diff: bool,
     pub show_secrets: bool,
     pub output: Output,
-    /// Whether to delete the changes instead of listing them.
+    /// Whether `xebec history` deletes the selected entries from the change journal instead of listing them.
     pub purge: bool,
     /// Whether to purge without asking for confirmation.
     pub yes: bool,

@@ -19,7 +19,8 @@ use crate::cluster::ClusterAccess;
 
 /// A DNS name that every master's certificate includes.
 const MASTER_NAME: &str = "kubernetes.default.svc";
-/// The number of characters of a UID that are used to tell clusters apart.
+/// The number of characters of the `kube-system` namespace's UID that go into the cluster's default name in a kubeconfig, to tell clusters
+/// apart.
 const NAME_CHARACTERS: usize = 8;
 
 pub struct Options {
@@ -27,7 +28,7 @@ pub struct Options {
     pub destination: Destination,
     /// The name of the cluster and its context in the kubeconfig; `None` derives it from the cluster's identity.
     pub name: Option<String>,
-    /// An alternative address of a master, to put in the kubeconfig.
+    /// The address of a master to write into the generated kubeconfig instead of the default one.
     pub server: Option<String>,
     /// The namespace that is set in the generated kubeconfig's context. It is also the namespace in which the user is granted a role.
     pub namespace: Option<String>,
@@ -47,7 +48,7 @@ pub enum Destination {
 /// A user to whom a certificate is issued.
 pub struct User {
     pub name: String,
-    /// The ClusterRole to bind.
+    /// The ClusterRole that the new user is bound to, if any.
     pub role: Option<String>,
     /// How long the certificate is valid.
     pub lifetime: Duration,

@@ -69,7 +69,7 @@ pub async fn get(client: &Client) -> Result<Option<Listing>> {
     }
 }
 
-/// Waits until the masters that are up and the nodes that are ready have `version`.
+/// Waits until all masters that are up, and all nodes that are ready, report the Kubernetes version `version`.
 async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> {
     const GOES_ON: &str = "the change goes on without this command; run it again to keep waiting";
     // Each attempt finds a master that is ready, because all of them restart.

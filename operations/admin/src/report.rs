@@ -23,7 +23,8 @@ pub struct Options {
     pub cluster: ClusterAccess,
     /// The namespace to report on; `None` means all namespaces that the caller may see.
     pub namespace: Option<String>,
-    /// The file to create. `-` means standard output, and `None` a file whose name includes the current time.
+    /// The file to which the diagnostic report is written. `-` means standard output. With `None`, the file's name is generated from the
+    /// current time.
     pub file: Option<PathBuf>,
     /// Additional log files, whose last lines are included in the report.
     pub log_files: Vec<PathBuf>,

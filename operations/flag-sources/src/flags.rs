@@ -15,7 +15,7 @@ impl Flags {
 
 #[derive(Clone, Debug, Default)]
 pub struct Flag {
-    /// The main name, without dashes.
+    /// The flag's long name, as opposed to its aliases, without the leading dashes.
     pub name: String,
     pub aliases: Vec<String>,
     pub takes: Takes,
@@ -51,7 +51,7 @@ pub enum Takes {
 pub enum ValueType {
     Bool,
     Duration,
-    /// A string or a path.
+    /// The flag's value is a string or a path.
     #[default]
     Text,
     Other,

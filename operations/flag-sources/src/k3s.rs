@@ -50,7 +50,8 @@ pub struct Role {
 /// A function that returns an error sentence for each flag of a command line whose value is invalid.
 type InvalidValues = dyn Fn(&Line) -> Vec<String>;
 
-/// The translated flags of one command, gathered from the lowest-priority source to the highest.
+/// The Xebec flags into which the k3s settings of one command are translated. Settings are added in order of their source's priority, the
+/// lowest first.
 pub struct Translation<'c> {
     role: &'c Role,
     line: Line,
@@ -189,8 +190,8 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Skips an unknown key with a notice. It is not an error because k3s skips unknown keys too, so configuration files in use often have
-    /// some.
+    /// Skips an unknown key of a configuration file, and adds a notice for the user. It is not an error because k3s skips unknown keys too,
+    /// so existing files often have some.
     fn skip_unknown(&mut self, origin: Origin<'_>, name: &str) {
         let flags = self.role.flags.0.iter().map(|flag| flag.name.as_str());
         let mut similar =
@@ -203,7 +204,8 @@ impl<'c> Translation<'c> {
         self.no_effect(origin, why);
     }
 
-    /// Returns the translated command line, or an error that lists all settings that must be changed.
+    /// Returns the command line after its k3s settings have been translated to Xebec's flags, or an error that lists all settings that the
+    /// user must change.
     pub fn finish(mut self) -> Result<Line> {
         self.lower_node_name();
         // If there is only one, clap or the kubelet's settings report it, with more help.
@@ -349,7 +351,8 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Sets one of Xebec's flags.
+    /// Adds the Xebec flag `name` to the translated command line. If the command has no such flag, it records a notice or an error about
+    /// the k3s setting `origin` instead.
     fn set(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
         let Some(flag) = self.role.flags.find(name) else {
             // As with k3s, all machines may share one file and one environment.

@@ -27,7 +27,8 @@ pub enum CredentialsError {
 /// The old cluster's CAs and keys, which keep its kubeconfigs, tokens and kubelets valid.
 #[derive(Default)]
 pub struct Credentials {
-    /// The name and content of each file for `DATA_DIR/server/tls`, the CA first.
+    /// The name and content of each of the old cluster's certificate and key files that the import writes to `DATA_DIR/server/tls`. The CA
+    /// comes first.
     pub files: Vec<(&'static str, String)>,
     pub is_k3s: bool,
     /// The names in the old API server's certificate.

@@ -23,7 +23,7 @@ const PROVIDERS: [(&str, Decrypt); 3] = [
     ("secretbox", secretbox),
 ];
 
-/// Why the configuration or a value cannot be read.
+/// The reason why the old cluster's `EncryptionConfiguration` cannot be read, or a value from its datastore cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptionError {
     // A parser's message would quote the secrets.

@@ -62,7 +62,7 @@ impl Kine {
         })
     }
 
-    /// Visits every key that exists, with its value.
+    /// Calls `visit` with each key in k3s' SQLite datastore that is not deleted, and with its latest value.
     pub fn read<E: From<KineError>>(
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,

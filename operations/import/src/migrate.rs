@@ -37,7 +37,7 @@ pub struct Options {
 /// The descriptions of the flags that Xebec accepts. A migration translates the old installation's settings into these flags.
 #[derive(Clone, Copy)]
 pub struct OwnFlags {
-    /// A function that returns the description of `xebec server` or `xebec agent`, given the name of the subcommand.
+    /// A function that returns the flags that `xebec server` or `xebec agent` accepts, given the name of the subcommand.
     pub role: fn(&str) -> Role,
     pub label_rules: &'static LabelRules,
 }
@@ -47,7 +47,7 @@ pub struct OwnFlags {
 pub struct MachineState {
     pub is_master: bool,
     pub is_installed: bool,
-    /// Whether the machine is part of a cluster already.
+    /// Whether this machine is already part of a Xebec cluster.
     pub has_begun: bool,
     /// Whether the machine's flags give the URL of a master to join.
     pub has_master: bool,

@@ -38,8 +38,8 @@ pub struct Sources {
     api_address: Option<std::net::IpAddr>,
 }
 
-/// A protobuf message of which only field 2 is decoded. In the storage envelope that field is the object, and in a RangeAllocation it is
-/// the range.
+/// A protobuf message of which only field 2 is decoded. It serves for two types: in the envelope in which Kubernetes stores an object,
+/// field 2 is the object, and in a `RangeAllocation` it is the address range.
 #[derive(Message)]
 struct SecondField {
     #[prost(bytes = "vec", tag = "2")]
@@ -143,7 +143,7 @@ impl Sources {
         }
     }
 
-    /// Records the flags of a command line. The values of a repeated flag are joined by commas.
+    /// Records the flags in the command line of one of the old cluster's components. The values of a repeated flag are joined by commas.
     fn note_flags(&mut self, line: &[Value]) {
         let (mut words, mut flags) = (texts(line).peekable(), Values::new());
         while let Some(word) = words.next() {

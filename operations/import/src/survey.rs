@@ -48,15 +48,15 @@ pub struct Survey {
     pub(crate) left_out: Counts,
     pub(crate) unsupported: Counts,
     pub(crate) no_longer_encrypted: BTreeSet<String>,
-    /// The add-ons that were found, each with the places where it was seen.
+    /// The add-ons that were found in the cluster that is imported, each with the objects by which it was recognized.
     pub(crate) components: BTreeMap<&'static Component, BTreeSet<String>>,
     pub(crate) sources: Sources,
     has_kube_system: bool,
     has_default_class: bool,
     has_local_class: bool,
     root_ca: Option<String>,
-    /// The source's Kubernetes minor version: the highest that its kubelets, API servers or kubeadm's configuration report, or that its
-    /// stored kinds require.
+    /// The Kubernetes minor version of the cluster that is imported. It is the highest version that the cluster's kubelets, API servers or
+    /// kubeadm configuration report, or that the kinds of its stored objects require.
     minor: u32,
 }
 

@@ -43,7 +43,8 @@ fn completed(kind: &Kind, object: &Value) -> Result<Option<Value>, ConvertError>
     Ok(found.map(|(_, decoded)| decoded))
 }
 
-/// Returns whether this version of a kind has the same fields as `v1`, except for those that this module converts.
+/// Returns whether an object of `kind` that is stored as `api_version` can be decoded as `v1`. That is so if both versions have the same
+/// fields, apart from the few that the import converts explicitly.
 fn reads_as_v1(api_version: &str, kind: &str) -> bool {
     match api_version.split_once('/').unwrap_or_default() {
         ("flowcontrol.apiserver.k8s.io", version) => version.starts_with("v1beta"),

@@ -52,13 +52,13 @@ pub struct Options {
     /// The failures found by the preflight check `security`, which loads a master's flags and files in the same way as the master does when
     /// it starts.
     pub security: Vec<PreflightFailure>,
-    /// The findings of the check `add-ons`, or `None` if no flag names an add-on that needs a file.
+    /// The failures found by the preflight check `add-ons`, or `None` if no flag enables an add-on that needs a file.
     pub addons: Option<Vec<PreflightFailure>>,
     /// The flags with which a master founds or joins a cluster, or `None` for another role.
     pub master: Option<masters::Options>,
     /// The error with which the service would fail to start, if `--log-level` or an agent's `--token` is invalid.
     pub flag_error: Option<anyhow::Error>,
-    /// The file of `--write-kubeconfig`.
+    /// The path to which `--write-kubeconfig` makes the master write a copy of the admin kubeconfig.
     pub kubeconfig_copy: Option<PathBuf>,
     /// The value of `--audit-log-path`.
     pub audit_log: Option<PathBuf>,

@@ -38,7 +38,7 @@ pub struct Options {
     pub no_start: bool,
     /// The entries to write to the configuration file; `None` if the installed file already has them all.
     pub settings: Option<Map<String, Value>>,
-    /// Whether a master's flags have `--cluster-reset`, which a service must not have.
+    /// Whether the flags for the master's service include `--cluster-reset`. That flag is not allowed in an installed service.
     pub cluster_reset: bool,
     /// Where a master writes a copy of the admin kubeconfig.
     pub kubeconfig_copy: Option<PathBuf>,

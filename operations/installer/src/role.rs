@@ -33,7 +33,7 @@ impl Role {
         self.token.as_ref()?.parse().ok()
     }
 
-    /// The role that the machine's token must allow.
+    /// Returns the role (server, witness or agent) in which this machine's join token must allow it to join.
     pub(crate) fn token_role(&self) -> join_token::Role {
         match self.service {
             Service::SERVER => join_token::Role::Server,

@@ -36,9 +36,9 @@ pub struct Options {
     pub rollback: bool,
     /// Whether to only run the checks and print the plan, without restarting anything.
     pub dry_run: bool,
-    /// The command that connects to a machine.
+    /// The SSH command with which `xebec upgrade` connects to the other machines.
     pub ssh: String,
-    /// The names of machines to leave out.
+    /// The names of the machines that `xebec upgrade` leaves out.
     pub skip: Vec<String>,
     /// How long to wait for a machine to become healthy.
     pub timeout: Duration,

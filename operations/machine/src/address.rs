@@ -103,7 +103,7 @@ fn is_link_local(address: IpAddr) -> bool {
 /// Detects, from successive polls, whether the machine's address has changed.
 #[derive(Default)]
 struct Change {
-    /// The interface on which the current address was last seen.
+    /// The network interface on which the machine's current IP address was last seen.
     interface: Option<String>,
     /// The candidate address that would replace the current one, and the number of consecutive polls that have seen it.
     pending: Option<(Assigned, u32)>,

@@ -13,7 +13,7 @@ use health::Health;
 use crate::service::Service;
 
 const POLL: Duration = Duration::from_secs(1);
-/// Where local volumes are, below the data directory; often a link to a second disk.
+/// The directory of local volumes, relative to the data directory. It is often a symbolic link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
 /// The marker files of an unfinished restore, join or rejoin. Such an operation leaves one of these files, and no store, in the data
 /// directory. The next start completes the operation.

@@ -17,8 +17,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// Returns the address of the given interface, or else that of the default route's interface, or else the machine's only address. No
-    /// packet is sent.
+    /// Detects the machine's IP address, without sending a packet. It is the address of the configured network interface, or else that of
+    /// the default route's interface, or else the machine's only address.
     pub fn find(&self) -> Option<IpAddr> {
         self.assigned().map(|(_, address)| address)
     }

@@ -108,8 +108,8 @@ fn is_trusted(stream: &UnixStream) -> bool {
     peer.is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
 }
 
-/// Returns the socket's name for a data directory. It is a hash, because a name has at most 107 bytes. Links are not resolved, because they
-/// may lead to a missing disk.
+/// Returns the name of the abstract Unix socket on which the process that uses `data_dir` serves its health report. The name has a hash of
+/// the path, because it may have at most 107 bytes. Symbolic links are not resolved, because they may lead to a missing disk.
 fn socket_name(data_dir: &Path) -> String {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let path: PathBuf = path.components().collect();

@@ -37,8 +37,8 @@ pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
 }
 
-/// Returns the address that a master advertises if its flags determine it: the `given` advertise address, or else the `bound` address
-/// unless that is unspecified.
+/// Returns the IP address that a master advertises, or `None` if its flags do not determine it. It is `given`, the configured advertise
+/// address, or else `bound`, the bind address, unless that is a wildcard such as `0.0.0.0`.
 pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
     given.or((!bound.is_unspecified()).then_some(bound))
 }

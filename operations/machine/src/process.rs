@@ -28,7 +28,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next signal.
+    /// Waits for the next SIGTERM or SIGINT.
     pub async fn received(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

@@ -32,7 +32,7 @@ pub enum State {
     Stopped,
     Starting,
     Ready,
-    /// The process has ended by itself.
+    /// The service's process has exited without being stopped.
     Exited,
 }
 

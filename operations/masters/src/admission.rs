@@ -48,7 +48,7 @@ pub(crate) async fn dry_run_master(
     Ok(())
 }
 
-/// Returns the error with which the store would refuse this witness.
+/// Checks whether this witness could join the cluster, without adding it. Fails with the error that the real join would give.
 pub(crate) async fn dry_run_witness(
     store: &Store,
     witness: &witness::JoinRequest,
@@ -59,7 +59,8 @@ pub(crate) async fn dry_run_witness(
     Ok(())
 }
 
-/// Decides whether a machine with this name and peer URL may join `members`. Changes nothing.
+/// Decides whether a machine with this name and peer URL may become a member of the store, whose current members are `members`. It changes
+/// nothing.
 pub(crate) async fn admit(
     store: &Store,
     members: &[Member],

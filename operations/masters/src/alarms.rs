@@ -10,7 +10,8 @@ use tokio::time::sleep;
 const PERIOD: Duration = Duration::from_secs(3);
 const LARGE_OBJECT_BYTES: u64 = 2 << 20;
 
-/// The member that has raised an alarm.
+/// The state of the store member that has raised an alarm: it is this member, another one that responds, one that is down, or one that was
+/// removed.
 #[derive(Clone, Copy, Debug)]
 enum Owner {
     Own,

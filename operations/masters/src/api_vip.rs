@@ -69,7 +69,8 @@ pub fn check(master: &Master, vip: IpAddr, data_dir: &Path) -> Result<()> {
     }
 }
 
-/// Returns whether `error` is a reason to let another master hold the virtual IP. An address that another host uses is not.
+/// Returns whether `error`, a failure to hold the API's virtual IP, is a reason to let another master try. That is true of every error
+/// except that another host already uses the address.
 fn is_local_failure(error: &anyhow::Error) -> bool {
     !matches!(error.downcast_ref(), Some(AnnounceError::InUse(..)))
 }

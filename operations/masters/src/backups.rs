@@ -46,9 +46,9 @@ const SPARE_BYTES: u64 = 256 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// The time of the last snapshot that passed its check.
+    /// The time of the last snapshot that was saved and verified successfully.
     pub last_good: Option<Timestamp>,
-    /// Why the last attempt failed.
+    /// The reason why the last attempt to take a scheduled snapshot failed, if it did.
     pub error: Option<String>,
     /// The time at which `xebec snapshot save` last wrote into the directory. Such a snapshot does not affect the backup schedule.
     #[serde(skip)]
@@ -60,8 +60,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns a copy of the report for display. Its time of the last good snapshot also considers on-demand snapshots, and it has the
-    /// current status of the continuous backup.
+    /// Returns a copy of the master's backup report for display. In the copy, the time of the last good snapshot also covers on-demand
+    /// snapshots, and the status of the continuous backup is current.
     pub(crate) fn current(&self) -> Self {
         Self {
             last_good: self.last_good.max(self.last_on_demand),

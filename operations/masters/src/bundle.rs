@@ -87,7 +87,7 @@ impl Bundle {
         hex::decode(ca).context("the CA")
     }
 
-    /// Whether a CA whose public key has this hash is, or was, the cluster's.
+    /// Returns whether the cluster's current CA, or one that a rotation has retired, has a public key with this hash.
     pub fn had_ca(&self, hash: &[u8; 32]) -> Result<bool> {
         let mut text = String::from_utf8(self.ca()?)?;
         if let Some(retired) = self.0.get(&format!("tls/{CA_RETIRED}")) {
@@ -121,7 +121,8 @@ impl Bundle {
         self
     }
 
-    /// Writes all files below `server`, each readable only by its owner.
+    /// Writes the files of this bundle, the CAs, keys and settings that all masters share, below the directory `server`. Each is readable
+    /// only by its owner.
     pub fn write(&self, server: &Path) -> Result<()> {
         for (name, content) in &self.0 {
             let path = server.join(name);

@@ -38,9 +38,10 @@ pub struct Difference {
 }
 
 pub struct Diff {
-    /// The differing objects, newest first.
+    /// The objects that differ between the current cluster and the old datastore that a repair has set aside, newest first.
     pub differences: Vec<Difference>,
-    /// Why the old data could not be read completely.
+    /// The reason why the old datastore, which a repair of the master has set aside, could not be read completely. It is `None` if all of
+    /// it was read.
     pub damage: Option<String>,
 }
 

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The age of the last measurement after which the disk is reported as unresponsive.
+/// The store's disk is reported as unresponsive once the last measurement of its free space is older than this.
 const STALE_AFTER: Duration = Duration::from_secs(8);
 /// How long the store makes some of its reserved disk space available to the node on the same machine after a pod begins to terminate. The
 /// container runtime needs the space to write a container's exit status before the pod can be removed. This time covers a usual grace
@@ -108,7 +108,7 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     ))
 }
 
-/// Describes the free space that a full disk needs to recover.
+/// Formats the free bytes and inodes that a full disk must have again before the store no longer treats it as full.
 pub(crate) fn enough_space(disk: &DiskStatus) -> String {
     let mebibytes = disk.enough_bytes.div_ceil(1 << 20);
     format!("{mebibytes} MiB and {} inodes", disk.enough_inodes)

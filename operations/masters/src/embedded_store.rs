@@ -184,7 +184,7 @@ fn event(event: &store::Event) -> StoreEvent {
 /// Returns the number of bytes that the entries of the change journal, which records changes for `xebec undo`, add to a transaction. These
 /// bytes do not count against the limit on an object's size.
 fn journal_bytes(txn: &Txn) -> usize {
-    /// An upper bound on the bytes that the encoding of one operation adds.
+    /// The maximum number of bytes that one operation adds to an encoded transaction, beyond its key and its value.
     const OVERHEAD: usize = 32;
     let sizes = txn.then.iter().map(|op| match op {
         Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => {

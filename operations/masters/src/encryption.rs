@@ -14,7 +14,8 @@ const SALT_BYTES: usize = 16;
 /// The number of PBKDF2 iterations. It need not be high, because a generated secret holds 82 random bits and a weak pre-shared token gets a
 /// warning.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
-/// Additional authenticated data, so that no other ciphertext is mistaken for a key bundle.
+/// The additional authenticated data for AES-GCM. It keeps any other ciphertext from being mistaken for the encrypted bundle of the
+/// masters' keys.
 const PURPOSE: &[u8] = b"xebec masters bundle";
 
 /// Encrypts `plain` with a key derived from `secret`. The result is `VERSION | salt | nonce | ciphertext and tag`.

@@ -77,7 +77,8 @@ impl Extension for Masters {
 }
 
 impl Masters {
-    /// Returns this handler and the handlers for certificates, settings and the Kubernetes version as extensions of the API server.
+    /// Returns the API server extensions of a master: this handler of `/xebec/masters`, and the handlers for certificates, settings and the
+    /// Kubernetes version.
     pub fn into_extensions(
         self,
         current: settings::Current,
@@ -302,7 +303,7 @@ fn peer_urls(members: Vec<Member>) -> Vec<(String, String)> {
     named.collect()
 }
 
-/// The secret of the token that the request came with.
+/// Returns the secret part of the bootstrap token with which a join request was authenticated.
 fn token_secret(request: &ExtensionRequest<'_>) -> Result<String, Status> {
     let header = request.headers.get(AUTHORIZATION);
     let bearer = header

@@ -50,9 +50,10 @@ pub struct Fenced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Response {
-    /// The master that received the notice stops permanently.
+    /// The master has accepted the fencing notice, which says that a restore or reset has replaced its cluster, and stops permanently.
     Stopped = 1,
-    /// The receiving master's cluster is not among the clusters that the notice replaces.
+    /// The fencing notice does not apply to the master that received it, because its cluster is not among those that the restore or reset
+    /// has replaced.
     OtherCluster = 2,
     BadSignature = 3,
     TryAgain = 4,

@@ -27,10 +27,12 @@ use tokio_util::sync::CancellationToken;
 
 /// The prefix of the heartbeat keys. Each master's key is this prefix followed by its name.
 pub(super) const PREFIX: &str = "/xebec/masters/";
-/// The TTL of a heartbeat's lease, in election timeouts, so that it grows with the distance between masters.
+/// The TTL of the lease of a master's heartbeat key, as a multiple of the election timeout. The TTL therefore grows with the network
+/// latency between masters, as that timeout does.
 const TTL_ELECTIONS: f64 = 2.0;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
-/// The timeout of a probe. A master that does not accept a connection in time is not counted as alive for now.
+/// The timeout of a probe of whether a master's process responds. A master that does not accept the connection in time is not counted as
+/// alive for now.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The bytes that are sent to a master to probe whether its process responds. They are just enough for a live TLS server to see that they
 /// are not TLS, and to reject them.
@@ -135,7 +137,7 @@ pub fn keep_watching(store: Store, health: &Health) -> LivingMasters {
 struct Heartbeats {
     masters: BTreeMap<String, SocketAddr>,
     silent: BTreeSet<String>,
-    /// The longest round trip to another member.
+    /// The longest round-trip time from this master to another member of the store.
     round_trip: Duration,
 }
 

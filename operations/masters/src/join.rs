@@ -64,13 +64,13 @@ pub struct JoinResponse {
     /// The keys that all masters share, encrypted with the join token's secret and encoded in hexadecimal.
     #[serde(rename = "sealed")]
     pub encrypted: String,
-    /// Name and peer URL of every member.
+    /// The name and the peer URL of every member of the cluster's store.
     pub members: Vec<(String, String)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Joined {
-    /// Whether all of the cluster's files have been written.
+    /// Whether the joining master has written all the files, such as CAs and keys, that it received from the cluster.
     complete: bool,
     members: Vec<(String, String)>,
 }
@@ -112,14 +112,14 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     }
 }
 
-/// How a master obtains its cluster when it starts.
+/// What a master does when it starts: open its own store, or first join an existing cluster.
 pub(crate) enum Start {
     Open(Bootstrap),
-    /// The master joins through the master with this URL.
+    /// This master must join an existing cluster. The values are the URL of one of that cluster's masters, and the token.
     Join(String, Token),
 }
 
-/// Decides from the flags and the files in `server` whether this master must join. Changes nothing.
+/// Decides whether this master must join a cluster, from its flags and from the files in the directory `server`. It changes nothing.
 pub(crate) fn decide(
     options: &Options,
     server: &Path,

@@ -17,7 +17,8 @@ use crate::pre_shared::exchange;
 /// The maximum backoff between two successful exchanges of a pre-shared token for a join token. Even successful exchanges back off, because
 /// each one creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// The read timeout of a join request. It exceeds the minute after which a master ends a request.
+/// The read timeout of a request to join the cluster. It is longer than one minute, which is the time after which a master itself ends a
+/// request.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The role in which a machine joins.

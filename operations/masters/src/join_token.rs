@@ -83,7 +83,7 @@ impl Token {
     }
 }
 
-/// A token that a cluster has generated.
+/// A join token that a cluster has generated. It consists of the hash of the cluster's CA and a Kubernetes bootstrap token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the public key of the cluster's CA.

@@ -14,7 +14,8 @@ const SINCE: Version = Version::new(0, 4, 0);
 /// space. Such entries come from `deletecollection` requests that were already in progress.
 const IN_FLIGHT_BYTES: u64 = 48 << 20;
 
-/// The state of this master that decides whether the journal must pause.
+/// The parts of this master from which it decides whether the change journal, which records changes for `xebec undo`, must stop recording
+/// for now.
 pub struct JournalHost {
     pub store: Store,
     pub versions: Versions,

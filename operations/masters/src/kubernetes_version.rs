@@ -26,7 +26,8 @@ pub const SINCE: Version = Version::new(0, 5, 0);
 /// masters reject an unknown field in the request, but ignore an unknown setting.
 pub(crate) const JOINING_VERSION: &str = "xebec-version";
 
-/// Refuses a joining master that could not serve the cluster, before it becomes a member.
+/// Rejects a joining master whose Xebec version is too old for the cluster's Kubernetes version or feature gates, before it becomes a
+/// member of the store.
 pub(crate) async fn check_join(store: &Store, settings: &Values) -> Result<(), Status> {
     let record = crate::json_key::get::<Record>(store, KEY).await;
     let record = record.map_err(|error| Status::service_unavailable(error.to_string()))?;

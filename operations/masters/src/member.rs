@@ -97,7 +97,7 @@ pub(crate) async fn open_verifying(
 pub struct Member<'a> {
     pub name: &'a str,
     pub advertise_address: IpAddr,
-    /// The port for other members, or 0 for a master that no other master can join.
+    /// The port on which the store listens for its other members, or 0 for a master that no other master can join.
     pub peer_port: u16,
     /// The port for the store's clients, or 0 for none.
     pub client_port: u16,

@@ -19,7 +19,7 @@ pub use record::adopt_flags;
 
 /// The API path of the pre-shared tokens. `PUT` and `DELETE` of its subpath `server` or `agent` change a token.
 pub const PATH: &str = "/xebec/pre-shared-token";
-/// The subpath of [`PATH`] for the token exchange, which is open to anonymous requests.
+/// The subpath of [`PATH`] at which a machine exchanges a pre-shared token for a join token. It is open to anonymous requests.
 const EXCHANGE: &str = "exchange";
 /// The length below which a pre-shared token counts as weak. Twenty random hexadecimal digits have about as many bits as a generated token.
 const STRONG_LENGTH: usize = 20;

@@ -20,7 +20,8 @@ pub fn lacks_store(options: &Options) -> bool {
         .all(|file| matches!(server.join(file).try_exists(), Ok(false)))
 }
 
-/// Rejects flags that contradict each other or the data directory.
+/// Checks that a master can start with these flags. Fails if the flags contradict each other, or do not fit the contents of the data
+/// directory.
 pub fn check_start(options: &Options, peer_port: u16) -> Result<()> {
     let server = options.data_dir.join("server");
     // The validation of the flags reports a malformed token.

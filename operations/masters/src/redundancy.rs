@@ -38,7 +38,8 @@ pub struct Redundancy {
     pub lacks_leader: bool,
     /// The longest round-trip time from this member of the store to another member, in milliseconds.
     pub round_trip_ms: u64,
-    /// The problems, each with the subject that it concerns: `master NAME`, `witness NAME` or `masters`.
+    /// The problems that affect the cluster's redundancy. Each comes with the subject that it concerns: `master NAME`, `witness NAME` or
+    /// `masters`.
     pub problems: Vec<(String, Problem)>,
     /// Notes that need no action: distant members and finished repairs.
     pub notes: Vec<String>,

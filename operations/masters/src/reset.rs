@@ -127,7 +127,7 @@ fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
 
 /// The result of a restore.
 pub struct Restored {
-    /// The directory to which the old data was moved.
+    /// The directory to which the restore has moved the master's previous data, or `None` if there was none.
     pub aside: Option<PathBuf>,
     /// The members that the snapshot lists. They are set only if the next start must compare this master with them, to decide whether the
     /// restored cluster is a copy of the original.

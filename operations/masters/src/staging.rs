@@ -21,11 +21,12 @@ const REPLACED: &str = "replaced";
 
 #[derive(Serialize, Deserialize)]
 struct Plan {
-    /// The directory to which the replaced and removed files and directories are moved, as a path relative to `DATA_DIR/server`.
+    /// The directory that receives the old files and directories when the staged ones replace or remove them. The path is relative to
+    /// `DATA_DIR/server`.
     aside: PathBuf,
     /// The names of the files and directories in `DATA_DIR/server` that are replaced by new ones.
     replace: Vec<String>,
-    /// The names of the directory entries that are removed without being replaced by new ones.
+    /// The names of the files and directories in `DATA_DIR/server` that are removed without being replaced by new ones.
     remove: Vec<String>,
 }
 

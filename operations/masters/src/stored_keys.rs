@@ -197,7 +197,8 @@ pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
     Ok(response.kvs.into_iter().next())
 }
 
-/// Extracts the keys from the store in `server`, and writes the key files that are missing.
+/// Restores the masters' shared CAs and keys from their encrypted copy in the store below the directory `server`, by writing the key files
+/// that are missing.
 pub fn recover(server: &Path, token: &Token) -> Result<()> {
     let bundle = bundle_of(
         &StoppedMember::open_accepting_loss(&server.join("store"))?,

@@ -4,7 +4,7 @@
 use features::KubernetesVersion;
 pub use semver::Version;
 
-/// The first release, which records its version nowhere.
+/// The version of Xebec's first release, whose masters do not record their version anywhere.
 pub const FIRST: Version = Version::new(0, 1, 0);
 
 #[derive(Debug, thiserror::Error)]

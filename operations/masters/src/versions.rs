@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The maximum time after a master stops until its heartbeat key expires. It allows for a new leader extending the key's lease.
 const HEARTBEAT_EXPIRES_WITHIN: Duration = Duration::from_secs(15);
 
-/// Returns the put request that records this master's version.
+/// Returns the store request that records which Xebec version this master, called `name`, runs.
 pub fn record(name: &str) -> PutRequest {
     PutRequest {
         key: Bytes::from(format!("{PREFIX}{name}")),

@@ -39,7 +39,8 @@ fn key(prefix: &str, member: u64) -> bytes::Bytes {
     format!("{prefix}{member:x}").into()
 }
 
-/// Reads the key of `member` under `prefix` from this member's local state, which needs no quorum.
+/// Reads the store key that consists of `prefix` and the id of the witness `member`. It reads this machine's own copy of the data, which
+/// needs no quorum.
 fn read(store: &Store, prefix: &str, member: u64) -> Option<KeyValue> {
     let request = RangeRequest {
         range: KeyRange::single(key(prefix, member)),

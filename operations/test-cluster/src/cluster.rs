@@ -31,7 +31,7 @@ const TERMINATED_PODS_LIMIT: usize = 12_500;
 
 /// The options with which a test cluster is started. [`ControlPlaneConfig`] documents the fields that both have.
 pub struct Options {
-    /// The API's sockets, which all have the same port. The kubeconfig names the first.
+    /// The listening sockets of the test cluster's API server, which all have the same port. The kubeconfig has the address of the first.
     pub listeners: Vec<TcpListener>,
     pub advertise_address: IpAddr,
     pub is_api_only: bool,

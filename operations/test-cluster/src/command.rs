@@ -31,7 +31,7 @@ const OF_OTHER_CLUSTERS: [&str; 7] = [
     "XEBEC_TOKEN",
 ];
 
-/// Listeners for the signals that would otherwise kill this process before it has removed the cluster.
+/// Listeners for the signals that would otherwise kill this process before it has removed its temporary test cluster.
 pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {

@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
 pub struct Options {
     pub cluster: ClusterAccess,
-    /// The changes to undo.
+    /// The query that selects the changes to undo.
     pub query: Query,
     /// The namespace whose changes are undone; `None` means the namespace of the kubeconfig's context.
     pub namespace: Option<String>,

@@ -58,7 +58,7 @@ impl Target {
         Ok(Self { file, content })
     }
 
-    /// Merges `kubeconfig` into the target, and returns the path of the file that was written.
+    /// Merges `kubeconfig` into this destination kubeconfig file, and returns the file's path.
     pub fn add(mut self, kubeconfig: &Value) -> Result<PathBuf> {
         merge(&mut self.content, kubeconfig);
         std::fs::create_dir_all(self.file.with_file_name(""))?;

@@ -12,7 +12,7 @@ use ui::Sources;
 
 use super::Status;
 
-/// The maximum number of workloads in the text output.
+/// The maximum number of failing workloads that `xebec status` lists in its text output.
 pub const MAX_SHOWN: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -1,8 +1,9 @@
-//! etcd's `--feature-gates`. One gate has an effect here, and the others are only recognized by name.
+//! Parses etcd's `--feature-gates` for `xebec store`. Only `InitialCorruptCheck` has an effect, and the other gates are only recognized by
+//! name.
 
 use std::str::FromStr;
 
-/// The gates of etcd 3.6 and 3.7.
+/// The names of the feature gates of etcd 3.6 and 3.7.
 const GATES: &[&str] = &[
     ALL_ALPHA,
     "AllBeta",
@@ -18,7 +19,7 @@ const GATES: &[&str] = &[
 ];
 
 const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
-/// The pseudo-gate that sets every gate that is not beta yet, unless that gate is set explicitly.
+/// The name of etcd's special feature gate that turns all alpha gates on or off, except those that are set explicitly.
 const ALL_ALPHA: &str = "AllAlpha";
 
 /// An etcd feature gate, and whether it is enabled.

@@ -45,7 +45,8 @@ pub struct Entry {
     /// The name of the flag that the entry sets. If the entry matches no flag, this is its key in the file, as `KEY` or `SECTION.KEY`.
     pub name: String,
     pub value: String,
-    /// Whether the value was written as a number, in which case a duration is in nanoseconds.
+    /// Whether etcd's configuration file has this value as a number and not as a string. A duration that is written as a number is in
+    /// nanoseconds.
     pub number: bool,
 }
 

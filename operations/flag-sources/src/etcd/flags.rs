@@ -11,7 +11,8 @@ pub enum Argument {
     Bool,
 }
 
-/// How an etcd flag that this store does not implement is handled, if it is set to a value that would change etcd's behaviour.
+/// What `xebec store` does with an etcd flag that it does not implement: ignore it, warn, or reject it. This applies only if the flag has a
+/// value that would change etcd's behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handling {
     /// The flag is ignored, because it changes nothing that matters.
@@ -35,7 +36,7 @@ pub struct Row {
     /// An optional predicate that recognizes more harmless values of this etcd flag, besides those in `usual`. A value is harmless if it
     /// asks only for what the store does anyway.
     also_usual: Option<fn(&str) -> bool>,
-    /// The reason why the flag is not used, and what to do instead.
+    /// The reason why `xebec store` does not use this etcd flag, and what to do instead.
     pub why: &'static str,
 }
 
@@ -272,8 +273,8 @@ const SUITES: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
 ];
 
-/// Returns whether a list of cipher suites allows all suites that the store uses, in which case it changes nothing. Go has two names for
-/// each ChaCha20 suite.
+/// Returns whether a comma-separated `list` of TLS cipher suites includes all suites that the store uses, so that restricting the store to
+/// it would change nothing. Both of Go's names for each ChaCha20 suite are accepted.
 fn holds_all_suites(list: &str) -> bool {
     let listed = |suite: &&str| {
         let mut listed = list.split(',').map(str::trim);

@@ -35,7 +35,7 @@ impl Flag {
 #[derive(Debug)]
 pub struct KnownFlags {
     flags: BTreeMap<String, Flag>,
-    /// The flags of `xebec store` itself.
+    /// The flags that `xebec store` defines itself, as opposed to the flags of etcd that it also accepts.
     pub(super) own: Flags,
 }
 
@@ -63,7 +63,8 @@ impl KnownFlags {
         self.flags.get(name)
     }
 
-    /// Returns clap's spelling of `name` if it is a flag such as `--help`, which clap answers at once instead of running the command.
+    /// If `name` is the help flag or the version flag, returns it as clap expects it, such as `--help`. For these flags, clap prints its
+    /// answer instead of running the command.
     pub fn answered(name: &str) -> Option<&'static str> {
         match name {
             "h" => Some("-h"),

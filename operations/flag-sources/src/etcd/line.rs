@@ -16,10 +16,11 @@ const PREFIX: &str = "ETCD_";
 const CONFIG: &str = "config";
 const CONFIG_FILE: &str = "config-file";
 
-/// The notices about the settings, which are logged once logging is set up.
+/// The warnings about the settings of `xebec store`, and the flags that it ignores. They are collected while the flags are parsed, and
+/// logged once logging is set up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagNotices {
-    /// The flags that have no effect, with their dashes.
+    /// The etcd flags that were given to `xebec store` but have no effect, each written with its leading dashes.
     pub ignored: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -44,7 +45,7 @@ impl fmt::Display for Source {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Setting {
-    /// The flag's main name.
+    /// The flag's canonical name, even if it was given under an alias.
     name: String,
     value: String,
     source: Source,
@@ -55,7 +56,7 @@ struct Setting {
 #[derive(Debug, Default)]
 pub struct Line {
     settings: Vec<Setting>,
-    /// The arguments that are passed on for clap to reject or to answer, such as `--help`.
+    /// The arguments that are not parsed here and are passed unchanged to clap, which rejects them or, as for `--help`, handles them.
     rest: Vec<String>,
     pub notices: FlagNotices,
 }
@@ -241,8 +242,8 @@ fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
     (!last.value.is_empty()).then_some(&last.value)
 }
 
-/// If `row` is a boolean flag, parses `value` and rewrites it as `true` or `false`. This is for flags that are not passed on to clap, which
-/// would otherwise validate them.
+/// If the etcd flag that `row` describes is boolean, parses its `value` and rewrites it as `true` or `false`. It is used for flags that the
+/// store does not implement, since clap never sees them and so does not validate them.
 fn normalize(row: &Row, value: &mut String, source: &Source) -> Result<()> {
     if row.takes == Argument::Bool {
         let read = crate::boolean(value);

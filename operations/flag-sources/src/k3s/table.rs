@@ -25,7 +25,7 @@ pub enum Effect {
     FeatureGates,
     /// The setting's value is a list of API versions to enable or disable. Xebec accepts it only if it disables none.
     RuntimeConfig,
-    /// The setting is accepted, and has no effect for this reason.
+    /// The k3s setting is accepted, but has no effect in Xebec. The text says why.
     Needless(&'static str),
     /// The setting makes Xebec refuse to start, because ignoring it could be unsafe or lose data. The text says what to do instead.
     Refused(&'static str),
@@ -245,8 +245,8 @@ const ETCD: &[Row] = &[
     ("*", Needless(EMBEDDED)),
 ];
 
-/// The translations of the flags that any Kubernetes component may have. They are used for a flag that matches none of the component's own
-/// rows.
+/// The translations of the flags that any Kubernetes component may be given through k3s, as with `--kubelet-arg`. They are used for a flag
+/// that is not in the component's own translation table.
 #[rustfmt::skip]
 pub const ANY_COMPONENT: &[Row] = &[
     ("feature-gates", FeatureGates),

@@ -109,7 +109,8 @@ fn runs_xebec(node: &Value) -> bool {
         && node.list(&["status", "conditions"]).iter().any(is_ready)
 }
 
-/// Saves the objects to `file`. Objects that an earlier run has saved are kept, because they date from before the first change.
+/// Saves a backup of the old add-ons' `objects` to `file`. Objects that an earlier run has saved there are kept, because they date from
+/// before the migration's first change.
 fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
     for object in &mut objects {
         object.remove_field(&["status"]);

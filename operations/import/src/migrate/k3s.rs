@@ -32,7 +32,7 @@ const PACKAGED: [&str; 8] = [
     "runtimes",
     "traefik",
 ];
-/// The entries that k3s writes into the kubelet's drop-in directory.
+/// The names of the files that k3s itself generates in the kubelet's drop-in configuration directory.
 const GENERATED: [&str; 2] = ["00-k3s-defaults.conf", "10-cli-config.conf"];
 
 /// The names and values of k3s' settings, ordered from the lowest-priority source to the highest.

@@ -19,7 +19,7 @@ pub const REGISTRIES: &str = "/etc/xebec/registries.yaml";
 pub const STATIC_PODS: &str = "agent/pod-manifests";
 /// The name suffixes of the flags whose values are secret and not printed.
 const SECRET_FLAGS: [&str; 4] = ["token", "access-key", "secret-key", "s3-proxy"];
-/// The directories that are removed together with the old installation.
+/// The directories of a k3s or kubeadm installation that are deleted when it is uninstalled.
 const OLD_DIRECTORIES: [&str; 4] = [
     "/etc/rancher/",
     "/var/lib/rancher/",
@@ -38,7 +38,7 @@ struct NewFile {
     /// The path of the file to write. A relative path is relative to the data directory.
     target: PathBuf,
     source: PathBuf,
-    /// The translated content of the source, or `None` if the source is copied unchanged.
+    /// The text to write, which was translated from the old installation's file `source`. It is `None` if that file is copied unchanged.
     text: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl Plan {
         self.settings.flags.push(Setting::new(name, value));
     }
 
-    /// Removes a flag, and returns its last value.
+    /// Removes every occurrence of the flag `name` from the migration plan, and returns the value of the last one.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
         let last = self
             .settings

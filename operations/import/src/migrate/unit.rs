@@ -20,7 +20,7 @@ const DIRECTORIES: [&str; 5] = [
 pub struct Unit {
     pub name: &'static str,
     pub file: PathBuf,
-    /// The program and its arguments, with the values of variables filled in.
+    /// The program that the systemd unit starts and its arguments, with environment variables expanded.
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
 }

@@ -100,8 +100,9 @@ fn subnet(options: &Options) -> Option<IpNet> {
     subnet.filter(|subnet| subnet.prefix_len() < subnet.max_prefix_len())
 }
 
-/// Represents the saved iptables table `filter` as one nftables-style rule. This is needed because `nft` does not show legacy iptables
-/// rules, and does not show the target REJECT or port lists for either iptables variant.
+/// Wraps `saved`, the dump of the iptables table `filter`, in one rule in the JSON format of `nft`, so that the firewall check can search
+/// it like nftables rules. `nft` itself does not show legacy iptables rules, and for both iptables variants it omits the target REJECT and
+/// port lists.
 fn iptables_rule(family: &str, saved: &str) -> Value {
     json!({"family": family, "table": "filter", "chain": "", "expr": saved.replace('\n', " ")})
 }

@@ -14,7 +14,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The clock difference in seconds above which a warning is shown. It is more than the rounding of the response header and a slow response
 /// can explain.
 const NOTICED_SECONDS: u64 = 5;
-/// The clock difference in seconds above which the check fails, because tokens that were just issued would be rejected.
+/// The difference between this machine's clock and a master's, in seconds, above which the preflight check fails. With a larger difference,
+/// tokens that were just issued would be rejected.
 const FATAL_SECONDS: u64 = 60;
 
 pub async fn responds(url: &str) -> bool {

@@ -18,7 +18,8 @@ use serde_json::json;
 
 use crate::Role;
 
-/// The timeout of a request. It outlasts the 13 s that a master without a quorum may take to respond.
+/// The timeout of a request that checks the join token with a master. It is longer than the 13 s that a master without a quorum may take to
+/// respond.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why one attempt to check the token has failed.
@@ -103,7 +104,7 @@ async fn check_once(
     }
 }
 
-/// Says that the master at `url` has neither accepted nor rejected the token.
+/// Formats the message that the master at `url` could not verify the join token, for the reason `why`.
 fn unverified(url: &str, why: &str) -> String {
     format!("the token may be wrong, because {url} could not verify it: {why}")
 }

@@ -44,7 +44,7 @@ impl Change<'_> {
         self.to.version < self.from.version
     }
 
-    /// Returns the advice for a user whose command has stopped at this machine because of `failure`.
+    /// Returns advice on how to resume or roll back after `xebec upgrade` has stopped at this machine because of `failure`.
     pub fn advice(&self, failure: &anyhow::Error) -> String {
         let resume = if self.is_downgrade() {
             let newer = &self.from.version;

@@ -26,12 +26,12 @@ pub struct Machine {
     pub service: Service,
     pub leads: bool,
     pub has_node: bool,
-    /// Where a master serves etcd's API.
+    /// The URL at which the machine serves etcd's client API, if it is a master that does.
     pub store_url: Option<String>,
 }
 
 impl Machine {
-    /// Returns whether the machine's member counts towards the quorum.
+    /// Returns whether this machine runs a store member that counts towards the quorum, as masters and witnesses do.
     pub fn votes(&self) -> bool {
         self.service != Service::AGENT
     }
@@ -267,7 +267,8 @@ impl PodState {
     }
 }
 
-/// Fails unless the pods that were ready `before` are still ready, with the same containers.
+/// Checks that an upgrade has not disturbed any pod. Fails if a pod that was ready `before` is no longer ready, or if one of its containers
+/// has restarted. Pods that no longer exist are ignored.
 pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
     for was in before.iter().filter(|was| was.is_ready) {
         if let Some(is) = now.iter().find(|is| is.uid == was.uid) {

@@ -40,7 +40,7 @@ impl fmt::Display for Build {
     }
 }
 
-/// A running instance of the service: its invocation id and its build.
+/// Identifies one run of the Xebec service on a machine, by its invocation id and by the build that it runs.
 #[derive(PartialEq, Eq)]
 pub struct Running {
     pub invocation: String,
@@ -114,7 +114,8 @@ impl Remote<'_> {
         self.finish(self.spawn(step, Stdio::null())?).await
     }
 
-    /// Locks out other upgrades until the returned child process is dropped, or this process ends.
+    /// Takes the upgrade lock on the machine, so that no other upgrade can run there. The lock is held until the returned child process is
+    /// dropped, or this process ends.
     pub async fn lock(self) -> Result<Child> {
         let mut child = self.spawn(&["lock"], Stdio::piped())?;
         if child
@@ -176,7 +177,8 @@ mod tests {
         esac
     }"#;
 
-    /// A shell that stands in for the running service, on a machine whose `systemctl` records its calls in the file `calls`.
+    /// A fake Xebec service for tests of the upgrade script. A shell stands in for its process, and a fake `systemctl` records its calls in
+    /// the file `calls`.
     struct Service {
         process: std::process::Child,
         directory: PathBuf,
@@ -185,7 +187,8 @@ mod tests {
     }
 
     impl Service {
-        /// Starts a service that has `data_dir` and the lock file of `store` open. The steps run in `directory`.
+        /// Starts a process that stands in for a running Xebec service in tests, by keeping `data_dir` and the lock file of `store` open.
+        /// The steps of the upgrade script later run in `directory`.
         fn start(directory: &Path, data_dir: &Path, store: &Path) -> Self {
             let process = std::process::Command::new("sh")
                 .args(["-c", "read -r line"])

@@ -39,7 +39,7 @@ impl OpenRc {
         output("rc-service", &[&self.0.name(), action]).map(drop)
     }
 
-    /// Returns the value `name` that supervise-daemon has recorded for the service.
+    /// Reads the number that OpenRC's `supervise-daemon` has recorded for the service under `name`.
     fn value(&self, name: &str) -> Option<u32> {
         number_in(format!("/run/openrc/options/{}/{name}", self.0.name()))
     }

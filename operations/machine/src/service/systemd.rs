@@ -31,7 +31,7 @@ impl Systemd {
         format!("/etc/systemd/system/{}.service", self.0.name()).into()
     }
 
-    /// The drop-in that orders the service after the mounts of its data directory.
+    /// Returns the path of the systemd drop-in file that makes the service start only after its data directory is mounted.
     fn mounts_file(&self) -> PathBuf {
         self.unit_file()
             .with_extension("service.d")
@@ -43,7 +43,7 @@ impl Systemd {
         output("systemctl", &[arguments, &[&self.0.name()]].concat())
     }
 
-    /// Returns several properties of the unit with one call, in the order of `names`.
+    /// Reads several properties of the service's systemd unit with one call of `systemctl`, and returns them in the order of `names`.
     fn properties<const N: usize>(&self, names: [&str; N]) -> Result<[String; N]> {
         let shown = self.control(&["show", "--property", &names.join(",")])?;
         Ok(names.map(|name| {

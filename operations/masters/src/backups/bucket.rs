@@ -20,7 +20,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
 
-/// The size of one part of a transfer: what one request carries, and what a transfer holds in memory.
+/// The size of one part of an upload to or download from an S3 bucket. Each request carries one part, and a transfer holds one part in
+/// memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
 /// The value of `--etcd-s3-proxy` that means that no proxy is used, even if the environment names one.
@@ -130,7 +131,8 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
     })
 }
 
-/// Formats a storage error on one line, without the causes that its text repeats.
+/// Converts an error of the S3 client to an error with a one-line message. Underlying causes that the message already contains are not
+/// repeated.
 fn brief(error: object_store::Error) -> anyhow::Error {
     anyhow!(health::describe(&error).replace('\n', " "))
 }
@@ -223,7 +225,7 @@ impl Bucket {
         uploaded.with_context(|| format!("cannot upload {} to {self}", file.display()))
     }
 
-    /// The names in a subfolder that sort after `offset`.
+    /// Lists the objects in the S3 bucket's subfolder `folder`, and returns those of their names that sort after `offset`.
     pub(super) async fn names_after(&self, folder: &str, offset: &str) -> Result<Vec<String>> {
         let offset = self.key(&format!("{folder}/{offset}"))?;
         let listed = self

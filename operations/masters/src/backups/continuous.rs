@@ -45,7 +45,7 @@ const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
 
 pub struct Options {
     pub archive: Archive,
-    /// How far into the past a restore must remain possible, at least.
+    /// The minimum time for which the continuous backup keeps each past state restorable.
     pub retention: Duration,
 }
 

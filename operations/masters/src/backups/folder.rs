@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 
 /// The format of the whole file name of a snapshot that was taken on demand. Retention never deletes such a snapshot.
 pub const ON_DEMAND_NAME: &str = "on-demand-%Y-%m-%dT%H%M%S%.3fZ.snapshot";
-/// The format of a scheduled snapshot's file name after the prefix.
+/// The `strftime` format of a scheduled snapshot's file name, without the prefix that identifies the master.
 const NAME: &str = "%Y-%m-%dT%H%M%SZ.snapshot";
 
 #[derive(Clone)]

@@ -1,4 +1,5 @@
-//! Prepares the objects from a master's old data so that they can be created again with `kubectl apply`. It does no I/O.
+//! Prepares the objects from the old datastore that a repair of a master has set aside, so that they can be created again with `kubectl
+//! apply`. It does no I/O.
 
 use std::collections::HashSet;
 

@@ -10,17 +10,18 @@ use serde::{Deserialize, Serialize};
 
 /// The path of the peer CA's private key, relative to `DATA_DIR/server`.
 pub const KEY_FILE: &str = "tls/etcd/peer-ca.key";
-/// A domain separator in the signed data, so that no other signed message is mistaken for a notice.
+/// The prefix that is included in the signed data of a fencing notice, so that no other signed message is mistaken for one. Such a notice
+/// tells masters that a restore or reset has replaced their cluster.
 const PURPOSE: &[u8] = b"xebec cluster reset 1\n";
 const SIGNATURE_BYTES: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
-    /// The id of the new cluster.
+    /// The id of the cluster that the restore or reset has created.
     pub cluster: u64,
-    /// The ids of the clusters that the new cluster replaces.
+    /// The ids of the clusters that the restore or reset has replaced with a new cluster.
     pub replaces: BTreeSet<u64>,
-    /// The URL of a master of the new cluster.
+    /// The API URL of a master of the cluster that the restore or reset has created.
     pub api: String,
 }
 
@@ -44,7 +45,8 @@ impl Key {
         Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, &secret)))
     }
 
-    /// Signs a notice. The result is `signature | JSON`.
+    /// Signs a fencing notice, which tells former masters that their cluster was replaced. Returns the signature followed by the notice as
+    /// JSON.
     pub fn sign(&self, notice: &Notice) -> Vec<u8> {
         let json = notice.to_json();
         let signature = hmac::sign(&self.0, &[PURPOSE, &json].concat());

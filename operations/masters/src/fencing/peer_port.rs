@@ -75,7 +75,8 @@ impl PeerListener for Listener {
 }
 
 impl PeerPort {
-    /// Handles the connection if it carries a fencing notice. Returns any other connection with none of its bytes consumed.
+    /// Inspects a new connection to the store's peer port. If it carries a fencing notice, which says that a restore or reset has replaced
+    /// the cluster, this handles it and returns `None`. Any other connection is returned with none of its bytes consumed.
     async fn sort(self, stream: Stream) -> io::Result<Option<Stream>> {
         // Larger reads pass the buffer by.
         let mut stream = BufReader::with_capacity(MAGIC.len(), stream);

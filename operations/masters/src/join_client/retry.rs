@@ -12,28 +12,28 @@ use crate::unstarted;
 /// How long a join request is retried while the cluster is unavailable. Another master's failed join can block this one until the leader
 /// removes that master's member, so the timeout is longer than the time until that removal.
 const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration::from_secs(60));
-/// The first retry delay. Where retries back off, each further delay is twice as long.
+/// The delay before the first retry of a step of joining the cluster. For steps with a backoff, each further delay is twice as long.
 pub const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
 /// The number of times that a join request is repeated after it got no response, as when the master dies. On a retry, the master's host
 /// name may resolve to another master.
 const LOST_RETRIES: u32 = 2;
 
-/// The decision to make another attempt after a delay.
+/// The decision to retry a step of joining the cluster, with the reason and the delay.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Retry {
     cause: Cause,
     delay: Duration,
 }
 
-/// The cause of a retry, which determines what the health check reports.
+/// The reason why a step of joining the cluster is retried. It determines what the health check reports meanwhile.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
     /// The master responds, but cannot serve the request now.
     Unavailable(String),
     /// The master cannot be reached, and may not have started yet.
     Unreachable(String),
-    /// The request got no response. The health check does not report this.
+    /// The join request got no response. This cause of a retry is not reported in the health check.
     Lost,
 }
 
@@ -79,7 +79,7 @@ pub fn after_exchange(error: &ExchangeError, _elapsed: Duration) -> Option<Retry
     })
 }
 
-/// Decides on a retry of the request for the cluster's CA.
+/// Decides whether and when a joining machine retries its request for the cluster's CA after `error`. Returns `None` to give up.
 pub fn after_ca_request(error: &EnrollError, elapsed: Duration) -> Option<Retry> {
     let is_unavailable = matches!(error, EnrollError::MasterUnavailable(_));
     (is_unavailable && elapsed < UNAVAILABLE_TIMEOUT).then(|| Retry {
@@ -91,7 +91,7 @@ pub fn after_ca_request(error: &EnrollError, elapsed: Duration) -> Option<Retry>
 /// The retries that one join request has had so far.
 pub struct RequestRetries {
     backoff: Backoff,
-    /// The number of retries after attempts that got no response.
+    /// How many times the join request has been retried because an attempt got no response.
     lost: u32,
 }
 
@@ -105,7 +105,7 @@ impl Default for RequestRetries {
 }
 
 impl RequestRetries {
-    /// Decides on a retry of the join request, and counts that retry.
+    /// Decides whether and when a request to join the cluster is retried after `error`, and counts that retry. Returns `None` to give up.
     pub fn after(&mut self, error: &kube::Error, elapsed: Duration) -> Option<Retry> {
         match error {
             kube::Error::Api(status) => {

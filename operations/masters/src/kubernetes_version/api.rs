@@ -32,7 +32,7 @@ pub struct Change {
 #[serde(rename_all = "camelCase")]
 pub struct Listing {
     pub version: KubernetesVersion,
-    /// The newest version that the responding master supports.
+    /// The newest Kubernetes version that the responding master supports.
     pub newest: String,
     pub masters: Vec<Master>,
     /// Whether the cluster behaves as it would under Xebec 0.4, so that it can be rolled back to that release.
@@ -50,8 +50,8 @@ pub struct Master {
     pub up: bool,
     /// Whether the master is restarting to apply a change of the version or feature gates.
     pub restarting: bool,
-    /// Whether the master runs with the cluster's Kubernetes version and feature gates. During a downgrade, the objects that it wrote under
-    /// the higher version must also have been checked.
+    /// Whether this master has completed the change to the cluster's Kubernetes version and feature gates, by restarting with them. During
+    /// a downgrade, the objects that it wrote under the higher version must also have been checked.
     pub done: bool,
 }
 

@@ -102,8 +102,9 @@ impl Follower {
         }
     }
 
-    /// Updates this master's entry in the rollout, in which masters restart one at a time. It records that this master is serving again. If
-    /// the master is outdated and does not have to wait for another master, it then marks this master as the one that restarts next.
+    /// Updates this master's entry in the rollout of a Kubernetes version or feature gates, in which masters restart one at a time. It
+    /// records that this master is serving again. If the master is outdated and does not have to wait for another master, it then marks
+    /// this master as the one that restarts next.
     fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
         record.rollout.serves(&self.name, self.running);
         record

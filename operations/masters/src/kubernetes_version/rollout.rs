@@ -28,7 +28,7 @@ pub struct Rollout {
     pub(super) lowering: Option<Lowering>,
     /// The objects that caused the last downgrade of the Kubernetes version to be undone.
     pub(super) undone_by: Vec<String>,
-    /// The names of the masters that had static admission manifests at their last start.
+    /// The names of the masters whose admission configuration had a `staticManifestsDir` at their last start.
     with_manifests: BTreeSet<String>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Lowering {
 /// One master's view of which masters are members and which of them are alive.
 pub(super) struct View {
     pub members: Vec<String>,
-    /// The names of the members that have a current heartbeat.
+    /// The names of the masters that have a current heartbeat.
     pub living: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ impl Rollout {
         *self == Self::default()
     }
 
-    /// Records that `master` has started with `features`.
+    /// Records that `master` has started with the Kubernetes version and feature gates in `features`.
     pub(crate) fn runs(&mut self, master: &str, features: Features) {
         if features == IMPLIED {
             self.running.remove(master);
@@ -74,7 +74,7 @@ impl Rollout {
         self.restarting.take_if(|holder| holder == master);
     }
 
-    /// Records whether `master` has started with admission manifests.
+    /// Records whether `master` has started with an admission configuration that has a `staticManifestsDir`.
     pub(super) fn set_manifests(&mut self, master: &str, has_them: bool) {
         if has_them {
             self.with_manifests.insert(master.to_owned());
@@ -83,7 +83,8 @@ impl Rollout {
         }
     }
 
-    /// Returns a line for each of the `members` whose configuration would not let it start with the features `to`.
+    /// Returns a message for each master in `members` whose admission configuration would keep it from starting with the Kubernetes version
+    /// and feature gates in `to`.
     pub(crate) fn obstacles(&self, members: &[String], to: Features) -> Vec<String> {
         let is_lacking = !to.enabled(Gate::ManifestBasedAdmissionControlConfig);
         let masters = self.with_manifests.iter();
@@ -98,7 +99,8 @@ impl Rollout {
         recorded.unwrap_or_else(|| IMPLIED.to_string())
     }
 
-    /// Clears the recorded state of all masters, because a restore has replaced them.
+    /// Clears what the rollout of a Kubernetes version has recorded about each master. It is called after a restore, which has replaced
+    /// those masters.
     pub(crate) fn forget_masters(&mut self) {
         self.running.clear();
         self.with_manifests.clear();
@@ -131,7 +133,7 @@ impl Record {
         all.find(|other| *other != master).cloned()
     }
 
-    /// Begins a change of the version that `user` has requested.
+    /// Begins to change the cluster's Kubernetes version to `to`, at the request of `user`. Fails if that would skip a minor version.
     pub(super) fn change_version(
         &mut self,
         to: KubernetesVersion,

@@ -67,7 +67,8 @@ pub struct Grant {
     encrypted: String,
 }
 
-/// Starts one side of a SPAKE2 exchange. The role is bound into the key, so nobody can change it in transit.
+/// Starts one side of the SPAKE2 exchange for a pre-shared token. The `role` in which the machine joins goes into the derived key, so
+/// nobody can change it in transit.
 pub fn start(side: Side, role: Role, token: &PreSharedToken) -> (Spake2, Message) {
     Spake2::start(
         side,
@@ -112,7 +113,7 @@ impl SessionKey {
         Ok(Grant { encrypted })
     }
 
-    /// Decrypts the join token in `grant`. Returns `None` if the other side derived a different key.
+    /// Decrypts the join token that a master has sent in `grant`. Returns `None` if the master derived a different session key.
     pub fn open(&self, grant: &Grant) -> Option<JoinToken> {
         encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?
             .parse()

@@ -15,14 +15,15 @@ pub enum Side {
     Server,
 }
 
-/// One side of one key exchange.
+/// The state of one party in a SPAKE2 password-authenticated key exchange.
 pub struct Spake2(NonNull<SPAKE2_CTX>);
 
 // SAFETY: the context is plain heap memory with a single owner.
 unsafe impl Send for Spake2 {}
 
 impl Spake2 {
-    /// Starts a key exchange, and also returns the message for the other side, which must use the same `client` and `server` names.
+    /// Starts a SPAKE2 key exchange. Returns its state, and the message to send to the other side. Both sides must use the same `client`
+    /// and `server` names.
     pub fn start(side: Side, client: &str, server: &str, password: &str) -> (Self, Message) {
         let (role, own, other) = match side {
             Side::Client => (ALICE, client, server),
@@ -51,8 +52,8 @@ impl Spake2 {
         (this, message)
     }
 
-    /// Finishes the exchange and returns the key, which equals the other side's only if the passwords match. Returns `None` if the message
-    /// is not a point on the curve.
+    /// Finishes the SPAKE2 exchange with the other side's message, and returns the shared key. Both sides get the same key only if their
+    /// passwords match. Returns `None` if the message is not a point on the elliptic curve.
     pub fn finish(self, theirs: &Message) -> Option<[u8; 64]> {
         let (mut key, mut length) = ([0; 64], 0);
         // SAFETY: the context is valid, and each pointer comes with its length.

@@ -4,7 +4,7 @@ use super::*;
 
 type Fault = fn(&mut MemberHealth);
 
-/// Assesses a cluster of `voters` voting members, the first of which has `fault`.
+/// Assesses the redundancy of a test cluster with `voters` voting members, after applying `fault` to the health of the first.
 fn assess(voters: usize, fault: Fault) -> Redundancy {
     let member = |number| {
         let mut health = MemberHealth::default();

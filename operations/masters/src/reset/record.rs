@@ -32,7 +32,7 @@ pub fn next_revision(known: i64, now: Timestamp) -> i64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// The id of the new cluster. It is random, so no earlier record names it.
+    /// The id of the cluster that the restore or reset has created. It is random, so the record of no earlier restore or reset contains it.
     pub cluster: u64,
     /// The ids of the clusters that the restore or reset replaced.
     pub replaces: BTreeSet<u64>,
@@ -40,8 +40,8 @@ pub struct Record {
     pub unaware: BTreeSet<String>,
 }
 
-/// A cluster as it was before a restore or reset. The restore or reset either takes its data from this cluster, or replaces this cluster's
-/// data.
+/// The id and the members of a cluster that existed before a restore or reset. It is either the cluster that the restored data comes from,
+/// or the one whose data is replaced.
 pub struct Former {
     pub cluster: u64,
     pub members: Vec<Member>,
@@ -57,8 +57,8 @@ impl Former {
             .collect()
     }
 
-    /// Returns whether the former cluster had a member with the name or a peer URL of `own`. If it did not, this master only runs a copy of
-    /// that cluster, for example to test a backup, and does not replace it.
+    /// Returns whether this cluster from before a restore or reset had a member with the same name or peer URL as `own`, the restored
+    /// master. If not, that master only runs a copy of the cluster, for example to test a backup, and does not replace it.
     pub fn had(&self, own: &Member) -> bool {
         let at_own_url = |member: &Member| {
             member

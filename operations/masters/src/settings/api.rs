@@ -22,7 +22,7 @@ pub const PATH: &str = "/xebec/settings";
 #[derive(Serialize, Deserialize)]
 pub struct Listing {
     pub settings: Vec<Setting>,
-    /// Whether this cluster is a copy of another.
+    /// Whether this cluster was restored from another cluster's snapshot as a separate copy, and not as its replacement.
     pub copy: bool,
 }
 

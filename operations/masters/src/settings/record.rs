@@ -157,7 +157,7 @@ impl Record {
         Ok(())
     }
 
-    /// Applies a change of settings that `user` has requested.
+    /// Applies a change of the cluster's settings that `user` has requested.
     pub fn change(
         &mut self,
         change: &Change,

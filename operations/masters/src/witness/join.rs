@@ -48,7 +48,7 @@ pub struct JoinResponse {
     pub certificate: String,
     /// The certificate of the store's peer CA.
     pub ca: String,
-    /// Name and peer URL of every member.
+    /// The name and the peer URL of every member of the cluster's store.
     pub members: Vec<(String, String)>,
 }
 

@@ -33,7 +33,7 @@ pub struct Retirement {
     /// The current state of the API objects that will be changed or deleted in order to remove the old cluster's add-ons.
     pub objects: Vec<Value>,
     pub notes: Vec<String>,
-    /// The things that the add-on does and Xebec would not do.
+    /// The settings or functions of the old cluster's add-on that Xebec's built-in replacement does not support.
     pub unsupported: Vec<String>,
 }
 

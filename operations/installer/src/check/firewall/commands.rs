@@ -9,7 +9,7 @@ pub(super) enum Firewall<'a> {
     Ufw,
     Firewalld,
     Iptables,
-    /// nftables, with the chain given as `FAMILY TABLE CHAIN`.
+    /// The machine's firewall is nftables. The value names the chain that needs a rule, as `FAMILY TABLE CHAIN`.
     Nftables(&'a str),
 }
 
@@ -18,7 +18,8 @@ pub(super) enum Firewall<'a> {
 pub(super) struct Source {
     pub(super) is_ipv6: bool,
     pub(super) range: Option<IpNet>,
-    /// A placeholder for the user to fill in if the address range is not known, as on a cloud machine whose address has no subnet.
+    /// The text that a suggested firewall command has in place of the source address range if that range is unknown, for the user to fill
+    /// in. That happens on a cloud machine whose address has no subnet.
     pub(super) placeholder: &'static str,
 }
 

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// again on a new connection.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(4);
 const SLOW_BYTES_PER_SECOND: u64 = 50_000;
-/// The time without writes after which a draft file counts as left behind by a crash.
+/// How long a temporary file in the backup archive may go unwritten before it counts as left behind by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]

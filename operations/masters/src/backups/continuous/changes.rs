@@ -22,7 +22,8 @@ pub const IDLE_KEY: Bytes = Bytes::from_static(b"/xebec/backup");
 const LEASES: &str = "/registry/leases/";
 /// The total size of a segment's keys and values, in bytes, at which the segment is uploaded without further waiting.
 const FULL_BYTES: usize = 4 << 20;
-/// The time to live that a segment records for a lease which had already expired or been revoked when the segment was written.
+/// The time to live that a segment of the continuous backup records for a lease which had already expired or been revoked when the segment
+/// was written.
 const ENDED_LEASE_SECONDS: i64 = 60;
 /// How long a master that stops waits for its last uploads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +101,8 @@ impl Backup {
         }
     }
 
-    /// Uploads the changes that were pending when [`Self::run`] was dropped, and those that have been applied since. It needs no quorum.
+    /// Uploads the store's last changes to the continuous backup when this master stops. They are the changes that were pending when
+    /// [`Self::run`] was dropped, and those that have been applied since. It needs no quorum.
     pub async fn flush(&self) {
         let end = self.end.lock().take();
         let Some((timeline, position)) = end else {

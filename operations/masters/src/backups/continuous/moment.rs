@@ -36,7 +36,7 @@ pub struct Moment {
     leases: BTreeMap<i64, i64>,
     revision: i64,
     time: Timestamp,
-    /// The errors that kept newer snapshots from being used for this restore.
+    /// The errors for which this point-in-time restore had to skip newer snapshots and start from an older one.
     pub warnings: Vec<Error>,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// The reason why reading changes from the archive stopped.
+/// The reason why a point-in-time restore stopped reading changes from the backup archive.
 enum Stop {
     LaterChange,
     EndOfTimeline,
@@ -200,7 +200,8 @@ pub struct Window {
     pub to: Timestamp,
     /// The store's revision at the time `to`, which ends this period of the backup archive.
     pub revision: i64,
-    /// Whether the window ends at a gap: the next segment is missing, although later segments exist.
+    /// Whether this restorable period of the backup archive ends because the next segment of changes is missing, although later segments
+    /// exist.
     pub ends_at_gap: bool,
 }
 

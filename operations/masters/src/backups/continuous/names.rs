@@ -68,7 +68,7 @@ pub struct SegmentName {
     pub timeline: Timeline,
     pub upto: i64,
     pub after: i64,
-    /// The time of the segment's last change.
+    /// The time of the last change that this backup segment records.
     pub time: Timestamp,
 }
 
@@ -89,7 +89,8 @@ impl SegmentName {
     }
 }
 
-/// Returns the last revision, and its time, that can be reached from the snapshot `start` by applying the sorted `segments` without a gap.
+/// Returns the latest revision to which the continuous backup can restore from the snapshot `start`, and that revision's time. It follows
+/// the sorted `segments` of recorded changes until the first gap.
 pub fn reach(start: &SnapshotName, segments: &[SegmentName]) -> (i64, Timestamp) {
     let mut end = (start.revision, start.time);
     for name in segments {

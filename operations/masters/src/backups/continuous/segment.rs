@@ -22,7 +22,7 @@ pub struct Segment {
     format: u32,
     #[prost(string, tag = "2")]
     path: String,
-    /// The segment's changes, as whole revisions in order.
+    /// The changes to the store that this backup segment records, in order. All changes of one revision are in the same segment.
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
     /// The time to live, in seconds, of each store lease that a change in this segment refers to, by lease ID.

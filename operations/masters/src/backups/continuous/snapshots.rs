@@ -1,5 +1,5 @@
-//! Takes the snapshots of the continuous backup within one timeline. It decides when the next snapshot is due, and what the retention
-//! policy deletes afterwards.
+//! Takes the snapshots of the continuous backup within one timeline, which is an unbroken history of the store. It decides when the next
+//! snapshot is due, and what the retention policy deletes afterwards.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

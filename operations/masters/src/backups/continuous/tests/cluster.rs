@@ -17,7 +17,7 @@ use crate::backups::continuous::{Archive, Backup, Error, Moment, Options, Target
 pub const OBJECTS: &str = "/registry/objects/";
 pub const HOUR: i64 = 3600;
 
-/// A point in time, and the objects that a member returned at that time.
+/// A point in time, and the objects that the test cluster's store held at that time.
 pub type State = (Timestamp, Vec<KeyValue>);
 
 pub struct Cluster {
@@ -145,7 +145,7 @@ impl Cluster {
         (self.backups[0].times.now(), found.kvs)
     }
 
-    /// Writes an object, and waits until it is in the archive.
+    /// Writes an object to the store, and waits until the continuous backup has uploaded that change to its archive.
     pub async fn upload(&self, name: &str) -> State {
         let state = self
             .write(vec![put(&format!("{OBJECTS}{name}"), name, 0)])
