@@ -11,7 +11,7 @@ pub enum NetworkError {
     /// A program is not installed; the text names the package and the command that installs it.
     #[error("{program} is not installed: install it with `apt-get install {package}`")]
     NotInstalled {
-        /// The program looked for.
+        /// The name of the program that is not installed.
         program: &'static str,
         /// The name of the Debian and Ubuntu package that provides the missing program.
         package: &'static str,
@@ -25,13 +25,13 @@ pub enum NetworkError {
     /// The kernel refused a change over netlink.
     #[error("cannot {action}: {source}")]
     Netlink {
-        /// The action that was attempted.
+        /// A description of the netlink operation that the kernel refused.
         action: String,
         /// The kernel's error.
         #[source]
         source: rtnetlink::Error,
     },
-    /// The device that leads to other nodes is down.
+    /// The named network interface, through which other nodes are reached, is down.
     #[error("the device {0} is down")]
     LinkDown(String),
     /// The named network device, through which other nodes are reached, is up but has no carrier.
@@ -56,7 +56,7 @@ pub enum NetworkError {
     /// The pod CIDR of another node overlaps that of this node, so both would give their pods the same addresses.
     #[error("the podCIDR {pod_cidr} of the node {node} overlaps that of this one")]
     OverlappingPodCidr {
-        /// The name of the other node.
+        /// The name of the other node whose pod CIDR overlaps this node's.
         node: String,
         /// The pod CIDR of the other node.
         pod_cidr: IpNet,
@@ -64,7 +64,7 @@ pub enum NetworkError {
     /// A network device of the machine has an address inside the cluster's pod or Service range.
     #[error("the address {network} of the device {device} is inside the cluster's range {range}")]
     OverlappingNetwork {
-        /// The device's name.
+        /// The name of the network device whose address is inside the cluster's pod or Service range.
         device: String,
         /// The device's address, with the prefix length of its subnet.
         network: IpNet,
@@ -103,7 +103,7 @@ pub enum NetworkError {
     /// `nft` refused a ruleset.
     #[error("nft rejected the {table} ruleset: {reason}")]
     Nft {
-        /// The table that was to be changed.
+        /// The nftables table for which `nft` rejected the rules.
         table: &'static str,
         /// The error message of `nft`, truncated.
         reason: String,
@@ -117,7 +117,7 @@ pub enum NetworkError {
     /// A file, socket or kernel setting could not be read or written.
     #[error("{action} {path}: {source}")]
     File {
-        /// The action that was attempted, as a verb.
+        /// The operation that failed on a file, socket or kernel setting, as a verb for the error message.
         action: &'static str,
         /// The path of the file, socket or kernel setting.
         path: PathBuf,

@@ -58,7 +58,8 @@ pub(crate) struct PolicyConfig {
     cluster_cidrs: Vec<ipnet::IpNet>,
     /// The addresses of the built-in cluster DNS.
     cluster_dns: Vec<IpAddr>,
-    /// The directory in which the runtime records sandboxes, or `None` if pods are not on our bridge.
+    /// The directory in which the container runtime caches the CNI result of each sandbox, or `None` if pods are not attached to Xebec's
+    /// bridge.
     cni_results: Option<PathBuf>,
 }
 

@@ -29,9 +29,9 @@ pub struct Preflight {
 
 /// A problem that the network's preflight check has found.
 pub struct PreflightProblem {
-    /// Whether the node would not become Ready, or could not start pods.
+    /// Whether this problem would keep the node from becoming Ready or from starting pods.
     pub is_fatal: bool,
-    /// A description of what fails, and why.
+    /// A description of the problem that the network's preflight check has found, and of its cause.
     pub cause: String,
     /// The advice on how an operator can fix the problem.
     pub fix: String,

@@ -127,7 +127,7 @@ impl ProxyConfig {
 /// problems.
 pub(crate) struct ProxyInputs {
     pub(crate) services: Arc<ServiceCache>,
-    /// The checkpoint from the previous run of the agent.
+    /// The Services and host ports that the service proxy saved to disk in the agent's previous run.
     pub(crate) saved: Option<Saved>,
     /// The host ports that the pods on this node request.
     pub(crate) host_ports: watch::Receiver<Vec<HostPort>>,

@@ -53,7 +53,7 @@ pub struct Network {
     pub policy_gate: Arc<PolicyGate>,
 }
 
-/// Why a task cannot run.
+/// The reason why one of the node's networking tasks has failed.
 #[derive(Debug, thiserror::Error)]
 enum TaskError {
     #[error(transparent)]

@@ -38,8 +38,8 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
 pub struct Directory {
     path: PathBuf,
     key_file: PathBuf,
-    /// The objects that the directory's files are known to hold. The field `secret` has the content of the key file with which they were
-    /// encrypted.
+    /// The API objects that the offline store's files are known to hold, as of the last load or save. The field `secret` has the content of
+    /// the key file with which they were encrypted.
     written: Snapshot,
     secret: Vec<u8>,
 }

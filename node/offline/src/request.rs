@@ -25,9 +25,9 @@ pub(crate) enum Verb {
     Get,
     /// A list request that the offline store can handle. It either selects one object by its name, or lists all ClusterTrustBundles.
     List,
-    /// A watch that follows a list which a master answered, and not a list which was answered from the offline store.
+    /// A watch request that continues from a list which a master answered, as opposed to a list from the node's offline store.
     Watch,
-    /// The watch that follows a list which was answered from the offline store instead of by a master.
+    /// A watch request that continues from a list which the node's offline store answered, as opposed to a list from a master.
     WatchReplayed,
     CreateToken,
 }

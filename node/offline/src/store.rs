@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Adds the object unless the store already has one under this key, which may be newer.
+    /// Adds an API object to the node's offline store. An existing object with the same key is kept, because it may be newer.
     pub fn add(&self, key: &str, object: Value) {
         self.add_all(Snapshot::from([(key.to_owned(), compact(object))]));
     }
@@ -56,7 +56,7 @@ impl Store {
         state.generation += 1;
     }
 
-    /// Forgets the objects that are not needed, and returns the others.
+    /// Removes the API objects whose key `is_needed` rejects from the node's offline store, and returns the remaining ones.
     pub fn retain(&self, is_needed: impl Fn(&str) -> bool) -> Snapshot {
         let mut state = self.0.lock();
         state.objects.retain(|key, _| is_needed(key));

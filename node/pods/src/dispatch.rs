@@ -151,7 +151,7 @@ impl Pods {
         self.updates.subscribe()
     }
 
-    /// Notifies those who wait for any change in the runtime.
+    /// Wakes the tasks that wait for any change in the container runtime.
     pub(crate) fn notify_runtime_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }

@@ -73,7 +73,8 @@ pub type Trigger = Option<String>;
 /// be awaited to completion: if it is cancelled, the runtime may leave a shim, a mount or a cgroup that it does not list.
 #[dyn_async]
 pub trait Runtime: Send + Sync {
-    /// Returns whether the runtime's lists are complete, so that a container or sandbox that it does not list is really gone.
+    /// Returns whether the container runtime's lists of containers and sandboxes are complete, so that one which is not listed is really
+    /// gone.
     fn lists_are_complete(&self) -> bool;
     /// Waits, for a limited time, until the runtime can create sandboxes and containers.
     async fn ready(&self) -> Result<(), Status>;

@@ -15,7 +15,8 @@ use node_core::waiting::Waiting;
 use node_resources::allocation::Resources;
 use serde::{Deserialize, Serialize};
 
-/// The key under which a container in the runtime records how often all of the pod's containers had been restarted before it was created.
+/// The container annotation that records how often all of the pod's containers had been restarted together before this container was
+/// created.
 pub(crate) const POD_RESTARTS: &str = "io.xebec.container.podRestarts";
 
 /// A container's state in the runtime.
@@ -139,11 +140,11 @@ pub struct Resize {
     pub(crate) actuated: Resources,
     /// The names of the containers for which the container runtime has not confirmed the last update of their resources.
     pub(crate) unconfirmed: BTreeSet<String>,
-    /// The reason why the spec's resources are not allocated to the pod: `Deferred` or `Infeasible`.
+    /// The reason why the node has not yet granted a pod's in-place resize: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
     /// The generation of the pod spec whose resources are currently being applied, or `None` if no resize is in progress.
     pub(crate) in_progress: Option<i64>,
-    /// The error of the last attempt to apply the resources.
+    /// The error of the last attempt to apply a pod's resized resources.
     pub error: Option<String>,
 }
 

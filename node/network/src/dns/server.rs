@@ -29,7 +29,7 @@ use super::socket::Sockets;
 use super::{DnsError, wire, zone};
 use crate::services::ServiceState;
 
-/// The most queries that wait for the host's resolvers at a time; further ones are answered with a failure.
+/// The maximum number of DNS queries that wait for upstream resolvers at a time. Further queries are answered with a failure.
 const MAX_FORWARDED: usize = 1024;
 /// The most TCP connections at a time; further ones are closed.
 const MAX_CONNECTIONS: usize = 512;

@@ -37,7 +37,7 @@ impl Sockets {
         })
     }
 
-    /// The ports for UDP and TCP.
+    /// Returns the local ports of the cluster DNS's UDP socket and TCP listener.
     pub(super) fn ports(&self) -> std::io::Result<(u16, u16)> {
         Ok((self.udp.local_addr()?.port(), self.tcp.local_addr()?.port()))
     }

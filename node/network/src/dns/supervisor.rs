@@ -117,7 +117,7 @@ pub(crate) struct Supervisor {
 /// The sockets on which the cluster DNS listens at one of its addresses.
 struct Listener {
     sockets: Sockets,
-    /// Where the UDP socket is bound.
+    /// The address and port to which the cluster DNS's UDP socket is bound.
     address: SocketAddr,
     /// The DNS processes that earlier runs of the agent started, and that still serve this listener's sockets.
     former: Mutex<Vec<Process>>,
@@ -168,7 +168,8 @@ impl Supervisor {
         })
     }
 
-    /// Returns each address with its UDP and TCP ports. These differ from the usual port if another program uses it.
+    /// Returns each address of the cluster DNS with the UDP and TCP ports on which it is served. They differ from 53 if another program
+    /// uses that port.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (IpAddr, (u16, u16))> {
         let listeners = self.listeners.iter();
         listeners.filter_map(|one| Some((one.address.ip(), one.sockets.ports().ok()?)))
@@ -280,7 +281,7 @@ impl Supervisor {
         }
     }
 
-    /// Sends the full current state to a DNS process, and then every change.
+    /// Sends a DNS server process its settings, the custom configuration, the nodes and the Services, and then every change to them.
     async fn feed(&self, to: OwnedWriteHalf, sources: &Sources<'_>) -> std::io::Result<()> {
         let (mut feed, services) = (Feed::new(to), sources.services);
         let (mut progress, mut custom) = (services.progress(), self.custom.subscribe());

@@ -47,7 +47,7 @@ pub(super) fn has_several_answers(message: &[u8]) -> bool {
     message.get(6..8).is_some_and(|count| count > &[0, 1][..])
 }
 
-/// Lowers each TTL that is above `seconds`. It stops at a record that is cut short, and then returns `None`.
+/// Lowers the TTL of each record in a raw DNS response to at most `seconds`. Stops and returns `None` if a record is cut short.
 pub(super) fn limit_ttls(response: &mut [u8], seconds: u32) -> Option<()> {
     let mut at = HEADER_BYTES + question(response)?.len();
     while at < response.len() {

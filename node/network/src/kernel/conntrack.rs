@@ -32,7 +32,7 @@ const CTA_TUPLE_PROTO: u16 = 2;
 const IPPROTO_UDP: u8 = 17;
 /// The combined size in bytes of a netlink header and the netfilter header that follows it.
 const HEADERS: usize = 20;
-/// Where the netfilter header has the address family.
+/// The offset of the address family byte in a netfilter netlink message.
 const FAMILY_OFFSET: usize = 16;
 /// The maximum number of conntrack entries that are deleted in one pass. The remaining entries are deleted after the next change.
 const MAX_DELETED: usize = 100_000;

@@ -113,8 +113,8 @@ pub(crate) struct RuleWatch {
     tables: TableWatch,
     timer: Interval,
     installed: bool,
-    /// Whether a change of the iptables rules was seen, so that the rules are compared at the timer's next tick. With many Services,
-    /// comparing them after every change is too expensive.
+    /// Whether the iptables rules have changed since they were last compared with the desired rules. If so, they are compared at the
+    /// timer's next tick. With many Services, comparing them after every change is too expensive.
     seen: bool,
     due: bool,
 }
@@ -182,7 +182,8 @@ impl<'a> Saved<'a> {
         chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
+    /// Returns whether this `iptables-save` output has `rule` in one of the chains that Xebec does not own. `rule` holds the table, the
+    /// chain and the rule's text.
     pub(crate) fn has(&self, rule: [&str; 3]) -> bool {
         self.position(rule).is_some()
     }

@@ -23,7 +23,8 @@ pub(crate) async fn has_table(table: &str) -> bool {
     names.any(|name| name == Some(table))
 }
 
-/// The names of a table's chains and sets, without their content. Empty if there is no such table.
+/// Reads the names of an nftables table's chains and sets from the kernel, without their content. The result is empty if there is no such
+/// table.
 pub(crate) async fn outline(table: &str) -> Ruleset {
     let mut outline = Ruleset::default();
     for line in list(&format!("table {table}")).await.lines() {

@@ -31,7 +31,7 @@ const RTM_DELNETCONF: u16 = libc::RTM_NEWNETCONF + 1;
 /// A netlink socket that receives the kernel's notifications from multicast groups.
 pub(crate) struct Notifications(TokioSocket);
 
-/// A received datagram, or `None` if notifications were lost because the socket's buffer overflowed.
+/// A datagram of netlink notifications from the kernel, or `None` if notifications were lost because the socket's buffer overflowed.
 pub(crate) type Received = Option<Vec<u8>>;
 
 impl Notifications {

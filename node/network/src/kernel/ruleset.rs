@@ -29,7 +29,8 @@ pub(crate) struct Set {
     pub(crate) kind: &'static str,
     /// The set's declaration in `nft` syntax: `type …; flags …;`.
     pub(crate) specification: String,
-    /// The elements, from key to value; sets have no values. With `flags dynamic`, packets add the elements and the agent does not.
+    /// The elements of this nftables set or map, from key to value. The elements of a set have no value. With `flags dynamic`, the kernel
+    /// adds elements as packets pass, and the agent adds none.
     pub(crate) elements: BTreeMap<String, String>,
 }
 
@@ -166,7 +167,7 @@ pub(crate) fn steps(table: &str, old: &Ruleset, new: &Ruleset) -> [String; 3] {
     [add, switch, remove].map(|step| step(table, old, new))
 }
 
-/// Returns the transaction that adds the new sets and chains, which nothing refers to yet.
+/// Returns the nftables transaction that adds the sets and chains that `new` has and `old` lacks. Nothing refers to them yet.
 fn add(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     declare(&mut out, table, old, new);
@@ -217,7 +218,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     out
 }
 
-/// Returns the transaction that deletes the chains and sets that nothing refers to any more.
+/// Returns the nftables transaction that deletes the chains and sets that `old` has and `new` lacks.
 fn remove(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     let chains = || {

@@ -11,7 +11,8 @@ use crate::error::NetworkError;
 
 /// The multicast group of changes to nftables.
 const NFNLGRP_NFTABLES: u32 = 7;
-/// The message type of subsystem 10 (nftables) that ends a transaction and carries its generation id. `NFT_MSG_GETGEN` requests that id.
+/// The netlink message type with which nftables (subsystem 10) reports the end of a transaction and the new generation id of its ruleset.
+/// `NFT_MSG_GETGEN` requests that id.
 const NFT_MSG_NEWGEN: u16 = 0x0a0f;
 const NFT_MSG_GETGEN: u16 = 0x0a10;
 /// The first netlink attribute. It holds the generation id in a generation message, and the table's name in every other message.
@@ -63,7 +64,8 @@ impl TableWatch {
         self.count = self.take().saturating_sub(own);
     }
 
-    /// Processes the notification `first` and all that are queued behind it.
+    /// Processes the nftables notification `first` and all that are queued behind it, and counts the transactions that changed a watched
+    /// table.
     fn read(&mut self, first: Received) {
         let (mut next, mut lost) = (Some(first), false);
         while let Some(received) = next {

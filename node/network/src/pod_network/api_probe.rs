@@ -29,7 +29,7 @@ pub(super) const DEVICE: &str = "xebec-probe";
 const INNER_DEVICE: &str = "eth0";
 const HTTPS_PORT: u16 = 443;
 const PERIOD: Duration = Duration::from_secs(20);
-/// The pause before the first probe, and after one that failed.
+/// The pause before the first test of whether pods can reach the API server, and after each failed test.
 const RETRY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of failed probes after which the health check `api-from-pods` fails. One failed probe is not enough, because it may have gone
@@ -90,8 +90,8 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
     }
 }
 
-/// Returns the probe's target: the index of its IP family among the podCIDRs, that subnet, and the address of the Service `kubernetes`,
-/// which is the first address of the first Service range.
+/// Returns what is needed to test that pods can reach the API: the index and the subnet of the podCIDR to connect from, and the address of
+/// the Service `kubernetes`. That is the first address of the first Service range, and the podCIDR has the same IP family.
 fn target(config: &NetworkConfig) -> Option<(usize, Subnet, SocketAddr)> {
     let address = nth_address(*config.service_cidrs.first()?, 1);
     let mut subnets = Plan::new(config).ok()?.subnets.into_iter().enumerate();

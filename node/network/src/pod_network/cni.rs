@@ -21,8 +21,8 @@ const FILE_NAME: &str = "10-xebec.conflist";
 const NETWORK_NAME: &str = "xebec";
 /// The data directory of the host-local IPAM plugin, inside the agent's directory.
 const IPAM_DIR: &str = "cni";
-/// The number of other free addresses that must remain for [`spare_address`] to return an address. That function finds a free pod address
-/// that the host-local IPAM plugin will not allocate soon, so at least this many pods can start before the plugin reaches it.
+/// How many other pod IPs must be free for [`spare_address`] to return an unused pod IP. The margin lets at least this many pods start
+/// before the host-local IPAM plugin allocates the returned address.
 const SPARE_MARGIN: usize = 8;
 /// The maximum number of host bits of a pod CIDR that [`spare_address`] considers when it searches for a free address. In a larger range,
 /// only the first addresses are searched.

@@ -86,9 +86,9 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Returns whether the iptables rule `jump`, which jumps from one of the host's chains to Xebec's, is at the right position: before any
-/// rule that drops all remaining packets. The jump in `INPUT` opens the node's ports, so it must also be the last rule before that point,
-/// after rules that were appended later, as by `ufw enable`.
+/// Returns whether the iptables rule `jump`, which leads from one of the host's chains to Xebec's, comes before any rule that drops all
+/// remaining packets. In `INPUT` it must come immediately before that point, because it opens the node's ports. The host's own rules thus
+/// apply first, even those appended later, as by `ufw enable`.
 fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
     let [table, chain, _] = jump;
     let end = saved

@@ -21,7 +21,8 @@ use crate::kernel::notifications::LinkWatch;
 use crate::kernel::table_watch::TableWatch;
 use crate::report::{POLL_PERIOD, report};
 
-/// The minimum interval between two reconciliations. It prevents a busy loop if another program keeps undoing their changes.
+/// The minimum interval between two reconciliations of the pod network. It prevents a busy loop if another program keeps undoing their
+/// changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reconciles the pod network forever. Fails only if netlink cannot be opened or the configuration is unusable.

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::rules::MAX_COST;
 use crate::agent::{NodeAgent, reference};
 
-/// How often the namespaces with oversized policies are evaluated again. Policies may fit again without a change, when fewer pods match
-/// their selectors.
+/// How often a namespace whose NetworkPolicy rules were too large is evaluated again. Its rules may shrink without any change to its
+/// policies, when fewer pods match their selectors.
 const RETRY_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Default)]

@@ -43,7 +43,8 @@ pub(super) struct Changes {
 /// The policies, pods and namespaces that the masters have sent.
 pub(super) struct Cluster {
     pub(super) state: Arc<State>,
-    /// The changes since the rules were last updated, or `None` if anything may have changed.
+    /// The changes to policies, pods and namespaces since the NetworkPolicy rules were last updated, or `None` if anything may have
+    /// changed.
     pub(super) changes: Option<Changes>,
     pub(super) aliases: Arc<crate::routes::NodeAliases>,
     node: String,

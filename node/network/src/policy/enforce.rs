@@ -51,7 +51,8 @@ pub(crate) struct Enforcer {
     aliases: Mutex<Arc<NodeAliases>>,
 }
 
-/// An outage of the policy stream: its cause, and the deadline until which new pods wait for the stream.
+/// An ongoing outage of the NetworkPolicy stream from the masters, if there is one: its cause, and the deadline until which new pods wait
+/// for the stream.
 type Outage = Option<(String, Instant)>;
 
 impl Enforcer {
@@ -175,9 +176,11 @@ impl Enforcer {
         Some(plan.update(cluster, local, sandboxes, &self.config))
     }
 
-    /// Allows this node's pods to start, if the NetworkPolicies are known. `generation` is a value of the counter of changes to the node's
-    /// pods, and only pods whose last change is not newer than that may start. If the watch of the policies is broken and new pods must
-    /// still wait for it to reconnect, no pod is allowed to start, and the time at which to try again is returned.
+    /// Lets this node's waiting pods start, provided that the NetworkPolicies are known. `generation` is the version of the node's set of
+    /// pods whose rules are in the kernel. Pods that changed after it keep waiting.
+    ///
+    /// Early in an `outage` of the policy stream, new pods must wait for the stream to reconnect. No pod is then allowed to start, and the
+    /// time at which to try again is returned.
     fn admit(&self, generation: u64, outage: &Outage, check: &Check) -> Option<Instant> {
         let listed = (self.cluster.lock().as_ref()).map(|known| known.state.policies.len());
         match (listed, outage) {
@@ -198,7 +201,7 @@ impl Enforcer {
     }
 }
 
-/// The enforcer's knowledge of the policy tables in the kernel.
+/// What the NetworkPolicy enforcer knows about its nftables tables in the kernel.
 struct Kernel {
     plan: Option<Plan>,
     closed: ClosedPods,
@@ -207,7 +210,7 @@ struct Kernel {
     /// Whether the nftables tables in the kernel are exactly those that the NetworkPolicy plan describes. If there is no plan, it is true
     /// when the tables are absent.
     is_exact: bool,
-    /// Whether the kernel's tables are as a previous run of the agent left them.
+    /// Whether the NetworkPolicy tables in the kernel still have the rules that the agent's previous run wrote.
     is_inherited: bool,
     /// The watch for changes to the policy tables. It exists only while there are tables.
     watch: Option<TableWatch>,
@@ -215,8 +218,8 @@ struct Kernel {
     /// programs.
     transactions: u32,
     next_restore: Instant,
-    /// The cached list of the node's pod sandboxes, with the value that the generation counter of the agent's pods had when the list was
-    /// read.
+    /// The cached list of the node's pod sandboxes, with the generation of the agent's set of pods at which it was read. The list is read
+    /// again when that generation changes.
     sandboxes: Option<(u64, Vec<Sandbox>)>,
 }
 
@@ -325,8 +328,8 @@ impl Kernel {
     }
 }
 
-/// Deletes the conntrack entries of addresses that pods have left. Tracked connections pass without being evaluated, so they must end
-/// before another pod gets the address.
+/// Deletes the conntrack entries of IP addresses that pods have released. NetworkPolicy rules do not check established connections, so
+/// those connections must end before another pod gets the address.
 async fn forget_connections(left: BTreeSet<IpAddr>) {
     if left.is_empty() {
         return;

@@ -27,11 +27,11 @@ pub struct NotEnforced;
 /// The number of packets that were dropped in one direction for the pods that one NetworkPolicy isolates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
-    /// The policy's namespace and name.
+    /// The namespace and name of the NetworkPolicy whose dropped packets are counted.
     pub policy: Key,
     /// Whether the packets were going into or out of the policy's pods.
     pub direction: Direction,
-    /// The number of dropped packets since the agent last wrote the whole table.
+    /// The number of packets that NetworkPolicy rules have dropped since the agent last replaced its whole nftables table.
     pub packets: u64,
 }
 
@@ -62,11 +62,12 @@ impl OwnPods {
 #[derive(Debug, Default)]
 pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
-    /// The latest generation of the field `own` whose NetworkPolicy rules have been applied to the kernel. `own` is the set of pods that
-    /// this agent runs, and its generation identifies one version of that set.
+    /// Publishes the latest generation of the agent's set of pods (the field `own`) for which the kernel has the NetworkPolicy rules. A
+    /// generation identifies one version of that set.
     pub(super) enforced: watch::Sender<u64>,
-    /// The generation of `own`, the set of this agent's pods, for which the kernel has rules from the last known NetworkPolicies. The
-    /// generation counts the changes of that set. Unlike `enforced`, this value also advances while no master has responded.
+    /// Publishes the latest generation of the agent's set of pods (the field `own`) for which the kernel enforces the last known
+    /// NetworkPolicies. A generation identifies one version of that set. Unlike `enforced`, this value also advances while no master has
+    /// responded.
     pub(super) enforced_as_known: watch::Sender<u64>,
     is_offline: watch::Sender<bool>,
     /// Notified when a container has to start while the node is offline. The NetworkPolicy enforcer then loads the policies from its

@@ -14,8 +14,8 @@ use super::sandboxes::Sandbox;
 pub(super) struct LocalPod {
     pub(super) uid: String,
     pub(super) namespace: String,
-    /// The Pod object as the masters sent it or, until they have sent it, the agent's own copy. `None` if only the container runtime knows
-    /// the pod.
+    /// The Pod as the masters' NetworkPolicy stream describes it or, until the stream has it, as the agent itself knows it. It is `None` if
+    /// only the container runtime knows the pod.
     pub(super) pod: Option<Pod>,
 }
 
@@ -66,8 +66,7 @@ impl<'a> Owners<'a> {
         local.or_else(|| Some(&self.cluster.remote_pod(ip)?.uid))
     }
 
-    /// Returns the IP addresses of the pods on this node and on other nodes. An address may appear twice, and a lookup of an address may
-    /// find no Pod object.
+    /// Returns the IP addresses of all known pods, on this node and on others. An address may appear twice, and may have no Pod object.
     pub(super) fn addresses(self) -> impl Iterator<Item = IpAddr> {
         (self.local.keys().copied()).chain(self.cluster.remote_addresses())
     }

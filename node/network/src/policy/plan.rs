@@ -14,11 +14,11 @@ use super::sets::Sets;
 use super::{BRIDGE_TABLE, FILTER_TABLE, PolicyConfig, binding};
 use crate::kernel::ruleset::{Edit, Ruleset, full};
 
-/// The number of nftables sets per namespace that do not count towards [`MAX_COST`], the limit on the size of a namespace's NetworkPolicy
-/// rules. This holds even if each of these sets has the addresses of all pods in the cluster.
+/// Each namespace may exceed [`MAX_COST`], the size limit of its NetworkPolicy rules, by the elements of this many nftables sets that each
+/// hold the addresses of all pods on other nodes.
 const FREE_SETS: usize = 4;
 
-/// The desired content of both policy tables, `inet` and `bridge`.
+/// The desired content of the two nftables tables that enforce NetworkPolicies, which have the families `inet` and `bridge`.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// The rules of each namespace that has isolated pods on this node.
@@ -27,7 +27,8 @@ pub(super) struct Plan {
     local: LocalPods,
     /// The UID of the pod that has each address.
     uids: HashMap<IpAddr, String>,
-    /// The pod sandboxes from which the ruleset in `bridge` was built, or `None` if it has not been built yet.
+    /// The pod sandboxes for which the NetworkPolicy rules of the nftables `bridge` table were built, or `None` if those rules have not
+    /// been built yet.
     sandboxes: Option<Vec<Sandbox>>,
     bridge: Ruleset,
 }
@@ -39,8 +40,8 @@ pub(super) struct Difference {
     pub(super) bridge: Edit,
     /// The new nftables counters, each with the policy and direction that it belongs to, or `None` if they are unchanged.
     pub(super) counters: Option<Counters>,
-    /// The addresses that no longer belong to the pod that had them before this update. The set is left empty unless a policy isolates some
-    /// pod on this node, before or after the update.
+    /// The IP addresses that a pod has released in this update of the NetworkPolicy plan. The set is left empty unless a policy isolates
+    /// some pod on this node, before or after the update.
     pub(super) vacated: BTreeSet<IpAddr>,
 }
 
@@ -176,8 +177,8 @@ impl Plan {
         Edit { before, after }
     }
 
-    /// Updates the recorded pod uid of each of `addresses` from `owners`. Returns the addresses that no longer belong to the pod that was
-    /// recorded for them.
+    /// Updates the record of which pod has each of `addresses`, by looking them up in `owners`. Returns the addresses whose previous pod no
+    /// longer has them.
     fn follow_uids(
         &mut self,
         addresses: &BTreeSet<IpAddr>,

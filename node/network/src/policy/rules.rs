@@ -70,14 +70,15 @@ pub(super) fn base(config: &PolicyConfig) -> Ruleset {
 /// sets.
 #[derive(Debug, Default)]
 pub(super) struct NamespaceRules {
-    /// The namespace's rules, including the base ruleset but not the address sets.
+    /// The nftables rules for one namespace's NetworkPolicies. They include the base chains that all namespaces share, but not the address
+    /// sets.
     pub(super) filter: Ruleset,
-    /// The address sets that the rules refer to, keyed by name.
+    /// The nftables address sets that one namespace's NetworkPolicy rules refer to, keyed by name.
     pub(super) sets: BTreeMap<String, AddressSet>,
     pub(super) counters: Counters,
     pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
-    /// The cost of the namespace's nftables rules, a measure of their memory use, without the elements of `sets`. If it exceeds
-    /// [`MAX_COST`], the rules are incomplete.
+    /// An estimate of the memory that one namespace's NetworkPolicy rules use in nftables, not counting the elements of address sets. If it
+    /// exceeds [`MAX_COST`], the rules are incomplete.
     pub(super) cost: usize,
     /// Whether all traffic is denied for the namespace's pods that a NetworkPolicy isolates. This happens if the nftables rules for the
     /// namespace's policies would exceed the size limit.
@@ -132,7 +133,7 @@ impl NamespaceRules {
 struct Builder<'a> {
     cluster: &'a Cluster,
     config: &'a PolicyConfig,
-    /// The names of the chain and the counter that were built so far for each policy and direction.
+    /// The names of the nftables chain and counter of each NetworkPolicy and direction whose rules have already been built.
     chains: HashMap<(&'a Key, Direction), (String, String)>,
     rules: NamespaceRules,
 }
@@ -251,7 +252,7 @@ impl<'a> Builder<'a> {
         matches
     }
 
-    /// Registers an address set and returns its name.
+    /// Records that the NetworkPolicy rules being built use this nftables address set, and returns the set's name.
     fn set(&mut self, set: AddressSet) -> String {
         let name = set.name();
         if self.rules.sets.insert(name.clone(), set).is_none() {

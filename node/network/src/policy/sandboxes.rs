@@ -13,7 +13,7 @@ use serde_json::Value;
 /// `NETWORK-SANDBOX-DEVICE`.
 const FILE_PREFIX: &str = "xebec-";
 
-/// A pod's attachment to the bridge.
+/// A pod sandbox's attachment to the node's bridge: its veth device, its MAC address and its IP addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sandbox {
     pub(super) uid: String,

@@ -16,10 +16,10 @@ use crate::kernel::ruleset::{Edit, Ruleset};
 /// The definition of an nftables set of pod addresses.
 #[derive(Debug, Clone)]
 pub(super) enum AddressSet {
-    /// The addresses of the pods that any of the selectors matches.
+    /// An nftables set of the addresses of the pods that any of these NetworkPolicy peers selects.
     Peers(IpFamily, BTreeSet<Peer>),
-    /// The pairs of pod address and port number to which the named ports resolve. The set covers this node's pods for ingress, and all pods
-    /// for egress.
+    /// An nftables set of the pod addresses and port numbers to which a NetworkPolicy rule's named ports resolve. It covers this node's
+    /// pods for ingress, and all pods for egress.
     Ports(IpFamily, Direction, Protocol, BTreeSet<String>),
 }
 
@@ -42,7 +42,7 @@ impl AddressSet {
         }
     }
 
-    /// Adds this set to `rules` under `name`, with the elements in `some`.
+    /// Adds this address set to the nftables `rules` under `name`, with the elements that `some` yields.
     fn write<'a>(&self, rules: &mut Ruleset, name: &str, some: impl Iterator<Item = &'a Element>) {
         let specification = match self {
             Self::Peers(family, _) => format!("type {};", family.nft_type()),
@@ -55,8 +55,8 @@ impl AddressSet {
         }
     }
 
-    /// Adds to `to` the elements that `pod`, whose address is `ip`, contributes to this set: its address if a peer selects it, or its
-    /// address with each matching named port.
+    /// Adds to `to` the nftables elements that `pod`, whose address is `ip`, contributes to this address set. For a set of NetworkPolicy
+    /// peers, that is its address if one of them selects it. For a set of named ports, it is its address with each matching port.
     fn collect(&self, ip: IpAddr, pod: &Pod, owners: Owners<'_>, to: &mut BTreeSet<Element>) {
         match self {
             Self::Peers(family, _) | Self::Ports(family, ..) if *family != IpFamily::of(ip) => {}
@@ -190,7 +190,7 @@ impl Sets {
         sizes.try_fold(limit, usize::checked_sub).is_some()
     }
 
-    /// Increments a set's reference count. The first reference creates the set.
+    /// Increments the reference count of the nftables address set `name`. The first reference creates the set.
     pub(super) fn hold(&mut self, name: &str, set: &AddressSet, of: Owners<'_>, edit: &mut Edit) {
         let filled = self.0.entry(name.to_owned()).or_insert_with(|| {
             let (set, elements) = (set.clone(), set.elements(of));
@@ -204,7 +204,7 @@ impl Sets {
         filled.users += 1;
     }
 
-    /// Decrements a set's reference count. Releasing the last reference deletes the set.
+    /// Decrements the reference count of the nftables address set `name`. Releasing the last reference deletes the set.
     pub(super) fn release(&mut self, name: &str, edit: &mut Edit) {
         let Some(filled) = self.0.get_mut(name) else {
             return;

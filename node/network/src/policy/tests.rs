@@ -257,8 +257,8 @@ impl Agent {
         assert!(self.admits("", TIMEOUT), "{:?}", self.health.problems());
     }
 
-    /// Sends policy updates to the agent, and waits until they are enforced. Unlike `send`, it does not change the list of the agent's own
-    /// pods. It waits for two enforcement rounds, because the first may have begun before the updates arrived.
+    /// Sends NetworkPolicy updates to the agent under test, and waits until they are enforced. Unlike `send`, it does not change the
+    /// agent's list of local pods. It waits for two enforcement rounds, because the first may have begun before the updates arrived.
     fn send_alone(&self, updates: Vec<Update>) {
         for updates in [updates, Vec::new()] {
             let enforced = self.gate.enforced.subscribe();

@@ -8,7 +8,7 @@ use health::Backoff;
 use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
 use tokio::time::{sleep, timeout};
 
-/// The timeout for the response to the watch request, and for each following line.
+/// How long the node waits for a master to respond to a request for the NetworkPolicy stream, and then for each line of the stream.
 const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ pub(crate) enum Event {
     Changes(Vec<Update>),
     /// The source addresses that nodes use besides their InternalIPs, as the watch of Nodes reports them.
     Nodes(crate::routes::NodeAliases),
-    /// The stream failed, so the known state may be stale until the next snapshot.
+    /// The NetworkPolicy stream from the masters failed, so the node's copy of the policies may be stale until the next snapshot.
     Failed(WatchError),
 }
 
@@ -74,13 +74,13 @@ struct Watch {
     client: kube::Client,
     connection: Option<Connection>,
     backoff: Backoff,
-    /// Whether a connection has been attempted. The first attempt does not wait.
+    /// Whether a connection to the NetworkPolicy stream has been attempted before. Only later attempts wait before they connect.
     has_tried: bool,
 }
 
 struct Connection {
     lines: BoxStream<'static, Vec<std::io::Result<String>>>,
-    /// A snapshot that is not complete yet.
+    /// The snapshot of NetworkPolicies, pods and namespaces that a master is still sending, if there is one.
     partial: Option<State>,
 }
 

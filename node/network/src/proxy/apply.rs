@@ -23,7 +23,7 @@ use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
 use crate::services::{Key, ServiceState};
 
-/// The initial backoff after a rejected transaction; it doubles with each retry.
+/// The initial delay before the service proxy retries a rule update that the kernel rejected. It doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 /// The minimum interval between two restorations of the proxy's rules. It prevents a busy loop if another program removes the rules after
 /// every restoration.
@@ -119,7 +119,8 @@ impl Proxy {
             .collect()
     }
 
-    /// Returns a plan of the changed Services for each IP family, or `None` while the kernel's rules must be left alone.
+    /// Computes the service proxy's desired rules for the Services that changed, as one plan for each IP family. Returns `None` while the
+    /// rules from the agent's previous run must stay in the kernel.
     fn plans(
         &mut self,
         inputs: &mut ProxyInputs,
@@ -221,7 +222,7 @@ fn warn(agent: &dyn NodeAgent, state: &ServiceState, before: &NodeState, now: &N
 pub(super) struct Kernel {
     config: ProxyConfig,
     plan: Plan,
-    /// The rules that the kernel has, or `None` while they are unknown.
+    /// The service proxy's rules as they currently are in the kernel, or `None` while they are unknown.
     rules: Option<Rules>,
 }
 

@@ -15,8 +15,8 @@ use crate::services::{Key, ServiceInfo, ServiceState};
 pub(super) const MAX_COST: usize = 150_000;
 /// The cost, in proxy rule entries, above which a Service counts as large. The large Services of a namespace share a budget.
 const SMALL_COST: usize = 500;
-/// The divisor with which the work of matching a Service's port names is added to the cost of its proxy rules. This many comparisons of
-/// port names cost as much as one rule entry.
+/// How many comparisons of port names count as one rule entry in the cost of a Service's proxy rules. The comparisons match the Service's
+/// ports with those of its EndpointSlices.
 const COMPARISONS: usize = 1000;
 
 /// The rule cost of each Service that is large enough to count against its namespace's budget for proxy rules.

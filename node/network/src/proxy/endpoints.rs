@@ -19,7 +19,7 @@ pub(super) struct PortEndpoints {
     pub(super) cluster: Vec<SocketAddr>,
     /// The endpoints that receive the Service port's traffic when it must stay on this node.
     pub(super) local: Vec<SocketAddr>,
-    /// All endpoints that are still serving. Existing flows to them may continue.
+    /// The endpoints of a Service port that are ready or still serving. Existing flows to them may continue.
     pub(super) serving: Vec<SocketAddr>,
 }
 
@@ -93,7 +93,8 @@ fn find<'a>(
     found.into_iter().collect()
 }
 
-/// The topology to which the choice of endpoints is restricted: this node, its zone, or none.
+/// Which of a Service's endpoints may receive this node's traffic under topology-aware routing: those hinted for this node, those hinted
+/// for its zone, or all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Locality {
     Node,
@@ -101,8 +102,9 @@ enum Locality {
     Anywhere,
 }
 
-/// Returns the locality that the topology hints call for. Hints apply only if every ready endpoint has them and at least one is hinted for
-/// this node or zone; otherwise some endpoints would get all the traffic, or this node would have none.
+/// Decides from the topology hints of a Service's `ready` endpoints whether traffic stays on this node, stays in its zone, or may go
+/// anywhere. Hints apply only if every ready endpoint has them and at least one is hinted for this node or zone. Otherwise some endpoints
+/// would get all the traffic, or this node would have none.
 fn near<'a>(ready: impl Iterator<Item = &'a Endpoint> + Clone, here: NodeTopology<'_>) -> Locality {
     let hinted = |advice: fn(&Endpoint) -> &[String], own: &str| {
         ready.clone().all(|e| !advice(e).is_empty())

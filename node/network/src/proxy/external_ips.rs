@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use super::plan::NodeState;
 use crate::services::{Key, Protocol, ServiceState};
 
-/// The external addresses and ports at which a Service is not served, because a load balancer of another namespace has them.
+/// The `externalIPs` and ports at which a Service is not served, because a LoadBalancer Service in another namespace uses them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Conflict {
     pub(super) addresses: BTreeSet<IpAddr>,

@@ -189,7 +189,8 @@ impl Watch {
         Ok(Watch { kind, lost: false })
     }
 
-    /// Returns whether the kernel has proxy rules for this IP family in the watched proxy mode, nftables or iptables.
+    /// Returns whether the kernel has the service proxy's rules for this IP family. It checks nftables or iptables, according to the proxy
+    /// mode.
     pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
             Kind::Nftables(_) => {

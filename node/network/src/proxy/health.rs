@@ -31,7 +31,7 @@ pub(crate) struct Health(Arc<Mutex<Progress>>);
 #[derive(Debug)]
 struct Progress {
     last_change: Timestamp,
-    /// The time since which a change has been waiting to be synced.
+    /// Since when a change has been waiting for the service proxy to write it to the kernel, or `None` if none is waiting.
     waiting: Option<Instant>,
     families: Vec<IpFamily>,
 }
@@ -55,7 +55,7 @@ impl Health {
         self.0.lock().waiting.get_or_insert_with(Instant::now);
     }
 
-    /// Records that all changes are synced to the kernel.
+    /// Records that the service proxy has written all pending rule changes to the kernel.
     pub(super) fn changed(&self) {
         let mut progress = self.0.lock();
         progress.waiting = None;

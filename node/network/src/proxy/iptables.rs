@@ -51,7 +51,7 @@ pub(super) const JUMPS: [[&str; 3]; 6] = [
 ];
 const NEW_CONNECTIONS: &str =
     "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
-/// The rule comment that identifies rules as ours, and not as those of a kube-proxy.
+/// The iptables comment that marks rules as those of Xebec's service proxy, and not those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";
 
 /// Returns the iptables rules that implement `plan`. The same input always gives the same rules.
@@ -82,7 +82,8 @@ struct Builder<'a> {
     tables: Tables,
 }
 
-/// Returns the match for packets to a port, at `address` or at any address. `about` becomes the rule's comment.
+/// Returns the iptables arguments that match packets to `port` at `address`, or at any address if that is `None`. `about` becomes the
+/// rule's comment.
 fn to(about: &str, address: Option<IpAddr>, protocol: &str, port: u16) -> String {
     let at = address.map_or_else(String::new, |address| format!("-d {address} "));
     format!("{at}-p {protocol} -m {protocol} --dport {port} -m comment --comment {about}")
@@ -111,7 +112,7 @@ impl Builder<'_> {
         add(&mut self.tables.filter, chain, rule);
     }
 
-    /// Adds the rules that precede those of all Services.
+    /// Adds the service proxy's fixed iptables rules, such as those for masquerading, which precede the rules of all Services.
     fn begin(&mut self) {
         let cluster = self.config.cluster_cidr;
         // From outside to a cluster IP: the response must come back through this node.
@@ -335,7 +336,7 @@ fn add(chains: &mut Chains, chain: &str, rule: String) {
     chains.entry(chain.to_owned()).or_default().push(rule);
 }
 
-/// Returns the probability, as text, of choosing the first of `left` remaining endpoints.
+/// Returns `1 / left` as text: the probability with which an iptables rule picks one of a Service's `left` remaining endpoints.
 fn part(left: usize) -> String {
     let left = u32::try_from(left).unwrap_or(u32::MAX);
     format!("{:.10}", 1.0 / f64::from(left))

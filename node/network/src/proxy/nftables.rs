@@ -65,7 +65,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds a local endpoint to the set `hairpins`, so that it can reach itself through a Service.
+    /// Adds the address of an endpoint on this node to the nftables set `hairpins`, so that the endpoint can reach itself through a
+    /// Service.
     fn hairpin(&mut self, ip: IpAddr) {
         self.ruleset
             .element("hairpins", format!("{ip} . {ip}"), String::new());
@@ -197,7 +198,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds a chain that spreads new connections over endpoints, and returns the verdict that leads to it.
+    /// Adds an nftables chain that spreads new connections to a Service port over `endpoints`, and returns the verdict that leads to that
+    /// chain. Without endpoints, the verdict is `drop`.
     fn balance(
         &mut self,
         names: &Names,

@@ -31,28 +31,27 @@ pub(super) struct NodeState {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Whether this node also serves LoadBalancer Services at 127.0.0.1.
     pub(super) at_localhost: bool,
-    /// The Services whose `externalIPs` would take the port of a load balancer.
+    /// The Services with an entry in `externalIPs` that would take an address and port from a LoadBalancer Service.
     pub(super) conflicts: BTreeMap<Key, Conflict>,
-    /// The Services that are too large to get rules.
+    /// The Services that get no proxy rules because they exceed their namespace's size limit.
     pub(super) rejected: BTreeSet<Key>,
 }
 
-/// The proxy's desired behaviour for all Services, or for a subset of them.
+/// What the service proxy's rules must do for all Services or for some of them, and for the host ports.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) services: BTreeMap<Key, Vec<PlannedPort>>,
     pub(super) host_ports: Vec<HostPort>,
     /// For each Service with a `healthCheckNodePort`, the health check that this node serves to the Service's load balancer.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
-    /// The keys of the Services that this plan covers, including Services for which it has no ports. `None` means that it covers all
-    /// Services.
+    /// The keys of the Services whose proxy rules this plan describes, including Services that get no rules. `None` means all Services.
     scope: Option<BTreeSet<Key>>,
 }
 
 /// One port of a Service that gets proxy rules, together with the port's endpoints.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PlannedPort {
-    /// The Service, with only the addresses and source ranges of this IP family.
+    /// The Service that this port belongs to, reduced to the addresses and source ranges of the IP family that is being planned.
     pub(super) service: Arc<ServiceInfo>,
     pub(super) port: ServicePort,
     pub(super) endpoints: PortEndpoints,
@@ -127,8 +126,8 @@ impl Plan {
         plan
     }
 
-    /// Merges a newer plan into this one. The cost depends only on the number of Services that `newer` covers. Returns a plan with the
-    /// previous entries of the Services that changed, and with the previous host ports.
+    /// Merges `newer`, a plan of proxy rules for some or all Services, into this plan. The time that it takes depends only on the number of
+    /// Services in `newer`. Returns what was replaced: the previous entries of the Services that changed, and the previous host ports.
     pub(super) fn merge(&mut self, mut newer: Plan) -> Plan {
         let all = || {
             self.services
@@ -174,15 +173,15 @@ impl Plan {
     }
 }
 
-/// Returns whether a Service gets rules in this IP family, which requires a cluster IP of that family.
+/// Returns whether the proxy writes rules for a Service in the IP family of `config`. The Service needs a cluster IP of that family.
 fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     let served_here = |ip| Some(ip) == config.cluster_dns && !service.has_selector;
     let cluster_ip = config.family().address(&service.cluster_ips);
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
-/// The adjustments to a Service's addresses that apply to one of its ports: dropping the load balancer addresses, adding localhost, or
-/// dropping external IPs that are in conflict. Ports that need the same adjustments share one adjusted copy of the Service.
+/// The ways in which a Service's addresses are adjusted for one of its ports: dropping the load balancer addresses, adding localhost, or
+/// dropping external IPs that a load balancer already uses. Ports with the same adjustments share one adjusted copy of the Service.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Frontends {
     without_balancer: bool,

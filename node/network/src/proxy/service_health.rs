@@ -34,7 +34,7 @@ struct Listener {
     port: u16,
     endpoints: Arc<AtomicUsize>,
     server: JoinHandle<()>,
-    /// A guard that closes the open connections when it is dropped.
+    /// A guard that, when it is dropped, closes the open connections to a Service's health check node port.
     _stop: DropGuard,
 }
 

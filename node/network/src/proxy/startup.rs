@@ -1,5 +1,5 @@
-//! The state that the proxy uses between its start and the first lists of Services and pods: the rules of the previous run, or a
-//! checkpoint.
+//! Provides the Services and host ports that the proxy uses after a start, until the API has listed Services and pods. They come from a
+//! checkpoint, unless the kernel still has the previous run's rules.
 //!
 //! This module does no I/O, and must not access the kernel.
 
@@ -43,7 +43,8 @@ impl Startup {
         }
     }
 
-    /// Records that another program has changed the proxy's rules. Returns whether the rules can be restored from a checkpoint.
+    /// Records that another program has changed the proxy rules that the agent's previous run left in the kernel. Returns whether the rules
+    /// can be restored from a checkpoint.
     pub(super) fn rules_lost(&mut self) -> bool {
         self.inherited = false;
         self.services.is_some()
@@ -69,8 +70,8 @@ impl Startup {
         (!self.host_ports.is_empty()).then(|| ends - now)
     }
 
-    /// Returns the `known` host ports, followed by the pods' other host ports that the agent's previous run saved. The saved ports of the
-    /// cluster DNS are left out, because the DNS reports its current ones at once.
+    /// Returns the host ports to serve while the agent starts: the `known` ones, followed by any others that its previous run saved. The
+    /// saved ports of the cluster DNS are left out, because the DNS reports its current ones at once.
     pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: &[IpAddr]) -> Vec<HostPort> {
         let key = |port: &HostPort| {
             (

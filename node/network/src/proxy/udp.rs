@@ -12,11 +12,11 @@ use super::HostPort;
 use super::endpoints::PortEndpoints;
 use crate::services::{Protocol, ServiceInfo, ServicePort};
 
-/// A destination that UDP clients send to.
+/// A destination to which UDP clients send, before it is translated to an endpoint: a Service address, a node port or a host port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Frontend {
     Address(SocketAddr),
-    /// A port on every address of this node.
+    /// A UDP node port or host port that is served on every address of this node.
     Node(u16),
 }
 
@@ -25,7 +25,8 @@ enum Frontend {
 pub(super) struct UdpFrontends(BTreeMap<Frontend, BTreeSet<SocketAddr>>);
 
 impl UdpFrontends {
-    /// Adds a Service port as a frontend. Ports of protocols other than UDP are ignored.
+    /// Records the addresses and the node port of a UDP Service port, each with the endpoints that serve it. Ports of other protocols are
+    /// ignored.
     pub(super) fn service(
         &mut self,
         service: &ServiceInfo,
@@ -49,7 +50,7 @@ impl UdpFrontends {
         }
     }
 
-    /// Adds a host port as a frontend. Ports of protocols other than UDP are ignored.
+    /// Records a pod's UDP host port as a destination, with the pod as its only endpoint. Ports of other protocols are ignored.
     pub(super) fn host_port(&mut self, port: &HostPort) {
         if port.protocol != Protocol::Udp {
             return;
@@ -62,14 +63,15 @@ impl UdpFrontends {
         self.add(front, [pod].into());
     }
 
-    /// Adds a UDP frontend of a Service with its endpoints. If an equal frontend was added before, the earlier one is kept, as it is in the
-    /// proxy's packet rules.
+    /// Records the endpoints of one UDP destination, such as a Service address or a host port. If that destination was already added, the
+    /// earlier entry is kept, as it is in the proxy's packet rules.
     fn add(&mut self, front: Frontend, endpoints: BTreeSet<SocketAddr>) {
         self.0.entry(front).or_insert(endpoints);
     }
 
-    /// Returns whether the change from `before` to `self` may have left stale UDP flows in conntrack. That is the case if an endpoint or a
-    /// frontend is gone, or if a frontend has got its first endpoint, which existing flows would bypass.
+    /// Returns whether the change from `before` to `self` may have left stale UDP flows in conntrack. That is so if an endpoint is gone, or
+    /// a destination such as a Service address or a host port. It is also so if a destination has got its first endpoint, which existing
+    /// flows would bypass.
     pub(super) fn leaves_flows(&self, before: &UdpFrontends) -> bool {
         let mut old = before.0.iter();
         let lost =

@@ -19,7 +19,7 @@ pub(super) struct Device<'a> {
     pub(super) request: LinkMessage,
     pub(super) mac: Option<[u8; 6]>,
     pub(super) mtu: u32,
-    /// This node's podCIDRs. The device gets the first address of the IPv4 range, which is given to no pod.
+    /// This node's podCIDRs. The tunnel device gets the first address of the IPv4 range, which is never given to a pod.
     pub(super) own: &'a [IpNet],
 }
 

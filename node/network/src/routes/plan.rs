@@ -16,9 +16,9 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Link, Observed, Route};
 
-/// Marks routes as ours in the kernel's table; no routing daemon has this number.
+/// The routing protocol number that marks a route in the kernel's table as Xebec's. No routing daemon uses this number.
 pub(super) const PROTOCOL: RouteProtocol = RouteProtocol::Other(88);
-/// The metric that identifies our `unreachable` routes, which reject pods' packets that have no other route.
+/// The metric that identifies Xebec's routes of the type `unreachable`. They reject pod traffic that has no other route.
 pub(super) const UNREACHABLE_METRIC: u32 = 8888;
 /// The minimum MTU of IPv6. A device with a smaller MTU loses its IPv6 routes.
 pub(super) const MIN_IPV6_MTU: u32 = 1280;
@@ -70,13 +70,14 @@ pub(super) struct Candidate {
     pub(super) mtu: u32,
 }
 
-/// Whether a node answers probes.
+/// Whether another node answers this node's connectivity probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum State {
     #[default]
     Unknown,
     Working,
-    /// The other node answers probes on none of the network paths, but has been silent for less time than a restart may take.
+    /// The other node answers no probes on any network path, but not yet for long enough to count as unreachable. It may only be
+    /// restarting.
     Silent,
     Broken,
 }
@@ -104,9 +105,9 @@ pub(super) struct Peer {
     pub(super) mac: [u8; 6],
     /// The peer's addresses that this node reaches directly on one of its links, each with the index of that link's network device.
     pub(super) next_hops: Vec<(IpAddr, Option<u32>)>,
-    /// The possible paths to the peer, the best first.
+    /// The network paths over which the other node's pods may be reached, such as a direct route or a tunnel, best first.
     pub(super) candidates: Vec<Candidate>,
-    /// The peer's addresses to which there is a route, the most likely to work first.
+    /// The other node's addresses to which this node has a route. The one that is most likely to work comes first.
     pub(super) endpoints: Vec<IpAddr>,
     pub(super) public_key: Option<String>,
     pub(super) is_probed: bool,
@@ -128,7 +129,7 @@ impl Peer {
     }
 }
 
-/// How the pods of other nodes are reached.
+/// The routing plan for reaching the pods of other nodes: the candidate paths to each node, and any problems that were found.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) peers: Vec<Peer>,
@@ -266,8 +267,8 @@ impl Plan {
         }
     }
 
-    /// Returns the names of the tunnel devices that are needed, with their MTUs. These are the devices that are in use, and those through
-    /// which a node that currently answers no probes might be reached.
+    /// Returns the names and MTUs of the tunnel devices that this node needs. A device is needed if it carries traffic to another node, or
+    /// if it might reach a node that currently answers no probes.
     pub(super) fn devices(&self, findings: &Findings) -> BTreeMap<&'static str, u32> {
         let mut devices = BTreeMap::new();
         for peer in &self.peers {

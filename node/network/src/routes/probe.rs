@@ -26,31 +26,31 @@ use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 
-/// The UDP port of probes and their answers.
+/// The UDP port on which nodes send each other connectivity probes and answer them.
 pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
-/// The lowest of the random source ports of probes. With random ports each packet is a new flow, as a pod's connection is, so a stateful
-/// firewall does not take it for a reply to the other node's probe.
+/// The lowest of the random UDP source ports of the probes between nodes. With random ports each probe is a new flow, as a pod's connection
+/// is, so a stateful firewall does not mistake it for a reply to the other node's probe.
 const FIRST_SOURCE_PORT: u16 = 0xc000;
 /// The interval between two probes of the path to another node in a small cluster.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
 /// The average time between two path probes that this node sends to other nodes in a large cluster. Each other node is therefore probed
 /// once per this interval multiplied by the number of nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The hard limit on the number of nodes that are probed in one second.
+/// The maximum number of other nodes to which this node sends connectivity probes in one second.
 const MAX_PER_SECOND: usize = 64;
 /// The size of the probe socket's buffer. Packets to a node that is down wait in it until ARP gives up, and must not block others.
 const BUFFER_BYTES: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"xbp1";
 const MESSAGE_BYTES: usize = 14;
-/// The value of a message's `kind` that marks an answer to a probe. All other values mark a probe, and identify the path over which it was
-/// sent.
+/// The value of `kind` that marks a connectivity probe message between nodes as an answer. Any other value marks a probe, and identifies
+/// the network path over which it was sent.
 const ANSWER: u8 = 0;
 
 /// This node's pod CIDRs, and the peers that it probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// This node's pod CIDRs. The list is empty until the gateway addresses of those CIDRs, between which probes are sent, are assigned to
-    /// the node.
+    /// This node's pod CIDRs. Probes between nodes use the gateway addresses of these CIDRs, so the list is empty until the node has those
+    /// addresses.
     pub(super) own: Vec<IpNet>,
     pub(super) peers: Vec<Peer>,
 }
@@ -90,7 +90,7 @@ impl Message {
         })
     }
 
-    /// Builds an IP packet that carries this message, is padded to `size` bytes, and must not be fragmented.
+    /// Builds the IP packet of a connectivity probe or its answer. The packet is padded to `size` bytes, and must not be fragmented.
     fn packet(self, from: IpAddr, to: IpAddr, size: u32) -> Vec<u8> {
         const UDP: u8 = 17;
         let octets = |ip| match ip {
@@ -153,7 +153,8 @@ fn checksum(bytes: &[u8]) -> [u8; 2] {
 struct Sockets {
     own: Vec<IpNet>,
     listeners: Vec<UdpSocket>,
-    /// Two sockets for each IP family: one that sends complete IP packets via a given address, and one for VXLAN packets.
+    /// The sockets that send probes to other nodes, two for each IP family. One is a raw socket that sends complete IP packets via a given
+    /// address, and the other sends VXLAN packets.
     senders: BTreeMap<IpFamily, [std::net::UdpSocket; 2]>,
 }
 
@@ -237,7 +238,8 @@ impl Sockets {
 struct Prober {
     sockets: Sockets,
     surveys: BTreeMap<String, Survey>,
-    /// The name and one pod CIDR of each other node, keyed by the address in that CIDR from which the node sends its probes.
+    /// Identifies the sender of a connectivity probe. It maps each source address that other nodes use for probes to the node's name and to
+    /// its pod CIDR that contains the address.
     senders: BTreeMap<IpAddr, (String, IpNet)>,
     random: RandomState,
 }

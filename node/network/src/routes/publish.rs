@@ -29,7 +29,7 @@ const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
 const CONDITION: &str = "PodNetworkDegraded";
-/// The maximum number of unreachable nodes that the condition's message names.
+/// The maximum number of unreachable nodes that are named in the Node condition about broken network paths.
 const MAX_NAMED: usize = 5;
 /// The minimum interval between two writes of this node's network information to its Node object.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,7 +105,7 @@ impl Balancing {
 pub(crate) struct Published {
     pub(super) annotations: Annotations,
     balancing: Balancing,
-    /// The nodes whose pods this node cannot reach. They are not written to the Node object.
+    /// The nodes whose pods this node cannot reach. Unlike the other fields, this list is not published in the Node object.
     pub(crate) silent_nodes: BTreeSet<String>,
     /// The message of the Node condition that reports broken network paths to other nodes, or `None` if that condition is not true.
     pub(super) broken: Option<String>,

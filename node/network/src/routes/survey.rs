@@ -12,7 +12,7 @@ use super::plan::{Candidate, Finding, Path, Peer, State};
 
 /// How long to wait for the answer to a probe.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of times that a probe is sent before it counts as lost.
+/// The number of times that a connectivity probe is sent to another node before it counts as unanswered.
 const ATTEMPTS: u8 = 3;
 /// How long a node may leave probes unanswered before the path to it counts as broken. A shorter silence may only mean that the node is
 /// restarting.
@@ -26,7 +26,7 @@ const MTUS: [u32; 14] = [
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Small probes are sent over every network path to the other node, to find the paths that work.
+    /// The phase that finds the working network paths to another node, by sending a small probe over each path.
     Paths,
     /// The phase that finds the MTU of the best network path to another node, by sending probes of every candidate size over that path.
     Sizes,
@@ -41,14 +41,14 @@ pub(super) struct Survey {
     pub(super) peer: Peer,
     pub(super) finding: Finding,
     pub(super) due: Instant,
-    /// The nonce that distinguishes answers to the current probes from older and forged answers.
+    /// The random number in the current connectivity probes to another node. It tells their answers apart from old and forged ones.
     pub(super) nonce: u64,
     phase: Phase,
-    /// The combinations of network path and MTU that are probed in the current phase, best first. An MTU of 0 stands for a small probe that
-    /// tests only whether the path works, and is not padded to any size.
+    /// The combinations of network path and MTU that are currently being probed towards another node, best first. An MTU of 0 stands for a
+    /// small, unpadded probe that tests only whether the path works.
     options: Vec<Candidate>,
-    /// The probes of the network paths to the other node that were answered. Each is given as the index of the probed path in the field
-    /// `options`, and whether the answer arrived over IPv4.
+    /// The probes that the other node has answered. Each entry holds the index of the probed network path in the field `options`, and
+    /// whether the answer arrived over IPv4.
     answered: BTreeSet<(usize, bool)>,
     attempts: u8,
     checks: u8,
@@ -172,8 +172,8 @@ impl Survey {
     }
 }
 
-/// Returns the probe sizes to try on a path, in descending order. The first is `largest`, the largest size that the link can carry, and the
-/// last is a probe without padding.
+/// Returns the packet sizes with which to probe the MTU of a network path to another node, in descending order. The first is `largest`, the
+/// most that the link can carry, and the last is a probe without padding.
 fn sizes(path: Path, largest: u32) -> Vec<Candidate> {
     let smaller = MTUS
         .iter()

@@ -21,7 +21,7 @@ use crate::family::IpFamily;
 
 /// The VXLAN network identifier of the tunnel's packets.
 pub(super) const VNI: u8 = 88;
-/// The UDP port that all nodes listen on.
+/// The UDP port on which every node's VXLAN device listens.
 pub(super) const PORT: u16 = cluster_settings::ports::VXLAN;
 
 /// Returns the name of the VXLAN device for node addresses of the `underlay` family. Either device carries pod packets of both families.
@@ -118,8 +118,8 @@ pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_>
     }
 }
 
-/// A permanent neighbour or FDB entry, as a MAC address and an IP address. The IP address is the peer's end of the tunnel in a neighbour
-/// entry, and the peer node's own address in an FDB entry.
+/// A permanent neighbour entry or forwarding database (FDB) entry of a VXLAN device, as a MAC address and an IP address. In a neighbour
+/// entry, the IP address is the other node's end of the tunnel. In an FDB entry, it is the other node's own address.
 type Entry = (Vec<u8>, IpAddr);
 
 /// Adds the entries for each peer to the VXLAN device: an FDB entry with the peer's node address, and a neighbour entry for each of its

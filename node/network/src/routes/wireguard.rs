@@ -22,7 +22,7 @@ use crate::error::NetworkError;
 use crate::kernel::program::{complaint, feed};
 
 pub(super) const DEVICE: &str = "xebec-wg";
-/// The UDP port that all nodes listen on.
+/// The UDP port on which every node's WireGuard device listens.
 pub(super) const PORT: u16 = cluster_settings::ports::WIREGUARD;
 /// The bytes that WireGuard adds to a packet: IPv6, UDP and WireGuard headers. IPv6 is assumed, since an endpoint may change its family.
 pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
@@ -73,7 +73,7 @@ pub(super) async fn wg(arguments: &[&str], input: &str) -> Result<String, Networ
 pub(super) struct WireGuard {
     private_key: String,
     pub(super) public_key: String,
-    /// When the WireGuard peers that have no handshake were last switched to another endpoint.
+    /// When this node last tried another address for each WireGuard peer that has completed no handshake.
     rotated: Instant,
 }
 
@@ -103,7 +103,8 @@ impl WireGuard {
         })
     }
 
-    /// Updates the WireGuard peers that differ, and removes other peers if `prune`. Returns whether a handshake is pending.
+    /// Updates the kernel's WireGuard peers that differ from `peers`, and removes all others if `prune` is set. Returns whether any peer
+    /// still awaits a handshake.
     pub(super) async fn set_peers(
         &mut self,
         peers: &[Peer],

@@ -1,4 +1,4 @@
-//! The task of the cluster DNS.
+//! Starts and supervises the agent's task that runs the cluster DNS.
 
 use std::sync::Arc;
 

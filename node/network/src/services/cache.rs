@@ -19,7 +19,7 @@ use super::model::{Key, Service, ServiceInfo, SliceInfo};
 use super::state::ServiceState;
 use crate::watch_failures::warn_once;
 
-/// The number of changed Services above which all Services count as changed.
+/// The limit on the number of changed Services that the cache tracks individually. When it is reached, all Services are treated as changed.
 const MAX_CHANGED: usize = 10_000;
 
 /// The maximum number of EndpointSlice trigger times that are kept for the latency metric. The latency of further changes is not measured.
@@ -36,8 +36,8 @@ pub(crate) struct Trigger {
 #[derive(Debug)]
 pub struct ServiceCache {
     state: RwLock<ServiceState>,
-    /// The last state from the masters, which is kept here during an outage while `state` has the endpoints that the node computes itself.
-    /// It is `None` at other times.
+    /// The Services as last received from the masters, saved here while no master is reachable. During that time the field `state` has
+    /// endpoints that the node computes itself. It is `None` at other times.
     masters: Mutex<Option<ServiceState>>,
     progress: watch::Sender<Progress>,
     /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
@@ -52,10 +52,10 @@ pub struct Progress {
     pub(crate) generation: u64,
     services_listed: bool,
     slices_listed: bool,
-    /// Whether the state was restored from the checkpoint during an outage.
+    /// Whether the cached Services were loaded from the checkpoint on disk while no master was reachable.
     restored: bool,
-    /// Whether the node, during an outage of the masters, has replaced some of their endpoints with endpoints that it computed itself. The
-    /// rules that the previous run of the agent left in the kernel are then wrong.
+    /// Whether the node has replaced some cached Service endpoints with ones that it computed itself, while no master was reachable. The
+    /// proxy rules that the agent's previous run left in the kernel are then outdated.
     corrected: bool,
 }
 
@@ -66,7 +66,7 @@ impl Progress {
         self.is_listed() || self.corrected
     }
 
-    /// Whether the state has all Services, from a master or from the checkpoint.
+    /// Returns whether the Service cache has been filled, either by a list from the API or from the checkpoint on disk.
     pub fn has_services(self) -> bool {
         self.is_listed() || self.restored
     }
@@ -105,8 +105,8 @@ impl ServiceCache {
         self.state.read()
     }
 
-    /// Returns whether the cached state is up to date enough that the proxy and DNS must use it instead of what the agent's previous run
-    /// has left. See [`Progress::synced`].
+    /// Returns whether the cached Services are current enough to replace the state that the proxy and the DNS inherited from the agent's
+    /// previous run. See [`Progress::synced`].
     pub fn synced(&self) -> bool {
         self.progress.borrow().synced()
     }
@@ -175,7 +175,7 @@ trait Watched: Send {
     fn apply(state: &mut ServiceState, info: Self::Info) -> bool;
     fn delete(state: &mut ServiceState, key: &Key) -> bool;
     fn keys(state: &ServiceState) -> Vec<Key>;
-    /// The Service that an object belongs to.
+    /// Returns the key of the Service that the watched object `key`, a Service or an EndpointSlice, belongs to.
     fn service(state: &ServiceState, key: &Key) -> Option<Key>;
     fn listed(progress: &mut Progress);
     fn trigger(_: &Self::Object) -> Option<Trigger> {
@@ -305,8 +305,8 @@ async fn watch_resource<F: Watched>(
     }
 }
 
-/// Stores an object in the state, and returns whether that changed anything. An object that is no longer relevant, such as a slice that
-/// lost its label, is deleted.
+/// Stores a Service or EndpointSlice in the cached `state`, and returns whether that changed anything. An object that is no longer
+/// relevant, such as a slice that has lost the label that names its Service, is deleted.
 fn apply<F: Watched>(state: &mut ServiceState, object: &F::Object) -> bool {
     match F::info(object) {
         Some(info) => F::apply(state, info),

@@ -89,8 +89,8 @@ pub struct LocalEndpoints<'a> {
 }
 
 impl LocalEndpoints<'_> {
-    /// Returns a snapshot of the Service state that the masters last sent. For each Service whose endpoints on this node are outdated in
-    /// that state, they are replaced with those that the node has computed itself.
+    /// Returns a snapshot of `masters`, the Services as last received from the API, in which outdated endpoints on this node are replaced
+    /// with those that the node computes from its own pods.
     pub(super) fn applied_to(&self, masters: &ServiceState) -> Snapshot {
         let (mut corrected, mut slices) = (BTreeSet::new(), Vec::new());
         for service in masters.services() {

@@ -143,7 +143,8 @@ pub struct ServiceInfo {
     /// Service.
     #[serde(default)]
     pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
-    /// Whether each node serves the ports in `granted_ports` at its own address, even if the Service's status does not list that address.
+    /// Whether each node serves this Service's load balancer ports (`granted_ports`) at the node's own address, even if the Service's
+    /// status does not list that address.
     #[serde(default)]
     pub at_node_addresses: bool,
     #[serde(default)]
@@ -156,7 +157,7 @@ pub struct ServiceInfo {
     pub publish_not_ready: bool,
     /// The port at which load balancers ask whether this node has endpoints, or zero if there is none.
     pub health_check_node_port: u16,
-    /// Whether this proxy, and not another one, is responsible for the Service's rules.
+    /// Whether Xebec's service proxy handles this Service. It does not if the Service is meant for another proxy.
     pub proxied: bool,
     /// Whether the Service has a pod selector.
     #[serde(default)]
@@ -165,7 +166,7 @@ pub struct ServiceInfo {
     /// field.
     #[serde(default)]
     pub selection: Option<Selection>,
-    /// Whether `load_balancer_ips` are from the cluster's pool, and so are announced by a node.
+    /// Whether the Service's `load_balancer_ips` come from the cluster's load balancer pool, so that a node announces them by ARP or NDP.
     #[serde(default)]
     pub pool_address: bool,
 }

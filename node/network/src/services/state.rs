@@ -69,8 +69,8 @@ impl Snapshot {
         self
     }
 
-    /// Returns this snapshot with its Services taken from `saved` unless `has_services` is set, and its EndpointSlices taken from `saved`
-    /// unless `has_slices` is set. The flags say which kinds have been listed from the API.
+    /// Fills in the kinds that have not been listed from the API yet from the checkpoint `saved`: its Services unless `has_services` is
+    /// set, and its EndpointSlices unless `has_slices` is set.
     pub(super) fn or(mut self, saved: Snapshot, has_services: bool, has_slices: bool) -> Snapshot {
         if !has_services {
             self.services = saved.services;

@@ -75,8 +75,9 @@ fn without(needs: &Needs, pods: &[&Arc<Pod>]) -> Needs {
     left.filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// Chooses pods to preempt until they free the resources in `needs`. The choice is greedy: each step takes the pod that leaves the smallest
-/// shortfall. Each resource's shortfall counts as a fraction of the amount that is still needed of it.
+/// Chooses pods to preempt until they free the resources in `needs`. The choice is greedy: each step takes the pod whose removal comes
+/// closest to covering the remaining needs. To compare different resources, what would still be missing of each is divided by what is
+/// needed of it.
 fn fewest(mut pods: Vec<&Arc<Pod>>, mut needs: Needs) -> Vec<&Arc<Pod>> {
     let mut chosen = Vec::new();
     while !needs.is_empty() {

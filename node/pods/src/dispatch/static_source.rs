@@ -17,7 +17,7 @@ use crate::pod::{Desired, checkpoint};
 #[derive(Debug, Clone)]
 pub struct StaticPod {
     pub pod: Arc<Pod>,
-    /// Whether the pod's manifest was removed or has changed.
+    /// Whether the static pod's manifest file was removed or has changed.
     pub gone: bool,
     /// Whether the pod has stopped completely, so that no part of it still runs.
     pub stopped: bool,

@@ -34,9 +34,9 @@ impl Pods {
         active.map(Handle::with_local_status).collect()
     }
 
-    /// Lets the `pods` that the node has stored for offline use restart and probe their containers. It does nothing if the node has already
-    /// received the list of its pods from a master. Pods whose sandbox was not running when the agent started, as after a reboot, start
-    /// only if `start_stopped` is set.
+    /// Starts running the `pods` that the node has stored for offline use, so that their containers are probed and restarted. It does
+    /// nothing if a master has already listed the node's pods. Pods whose sandbox was not running when the agent started, as after a
+    /// reboot, start only if `start_stopped` is set.
     pub async fn start_stored(&self, pods: Vec<Pod>, start_stopped: bool) {
         let _listing = self.listing.lock().await;
         if self.is_synced() {

@@ -29,7 +29,7 @@ struct Any {
 struct TaskExit {
     #[prost(string, tag = "1")]
     container_id: String,
-    /// The id of the process: the container's id for its init process, and another id for an exec process.
+    /// The id of the process that exited. For a container's init process it is the container's id, and an exec process has its own id.
     #[prost(string, tag = "2")]
     id: String,
 }

@@ -67,7 +67,7 @@ pub struct Launch<'a> {
 #[derive(Default)]
 pub struct Pulled {
     pub image: cri::Image,
-    /// The reference and the image of each image volume, by the volume's name.
+    /// The image reference and the pulled image of each of a container's image volumes, keyed by volume name.
     pub volumes: BTreeMap<String, (String, cri::Image)>,
 }
 

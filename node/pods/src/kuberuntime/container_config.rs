@@ -237,8 +237,8 @@ fn annotations(
     map
 }
 
-/// Returns a container's namespace options: those of the pod, with the PID namespace of `target_id` if there is one, unless the pod shares
-/// its PID namespace among all containers or with the node.
+/// Returns a container's Linux namespace options, which are normally those of its pod. If `target_id` is set, the container joins that
+/// container's PID namespace, unless the pod shares one PID namespace among all containers or with the node.
 fn namespaces(
     pod: &Pod,
     users: &cri::UserNamespace,

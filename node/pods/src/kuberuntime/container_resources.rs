@@ -24,7 +24,7 @@ pub struct Kernel {
     pub memory_bytes: i64,
     /// Whether this process may lower an OOM score, which needs `CAP_SYS_RESOURCE`.
     pub(crate) may_lower_oom_score: bool,
-    /// Whether limits are those of cgroups version 2.
+    /// Whether the machine uses cgroup v2.
     pub unified: bool,
     /// Whether swap can be limited.
     pub(crate) counts_swap: bool,

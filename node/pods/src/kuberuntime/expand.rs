@@ -4,7 +4,8 @@
 
 use k8s_openapi::api::core::v1::Container;
 
-/// The maximum size of an expansion. Linux starts no program with more than this in its environment and arguments.
+/// The maximum size of a text after its `$(VAR)` references are expanded, in bytes. Linux starts no program with more than this in its
+/// environment and arguments.
 pub(super) const MAX_BYTES: usize = 6 << 20;
 
 /// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`. Nothing is replaced once the

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// The maximum length of a repository's path, in bytes.
+/// The maximum length of the repository path in an image reference, in bytes.
 const MAX_PATH: usize = 255;
 
 static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {

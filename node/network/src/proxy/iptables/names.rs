@@ -10,7 +10,7 @@ use crate::services::{ServiceInfo, ServicePort};
 /// The alphabet of RFC 4648.
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// The names of a service port's chains.
+/// The names of the iptables chains of one Service port.
 pub(super) struct Names {
     /// The human-readable name of the service port: `NAMESPACE/NAME:PORT`.
     pub(super) readable: String,
@@ -49,7 +49,7 @@ pub(super) fn host_port(port: &HostPort) -> String {
     format!("KUBE-HP-{}", hash(&format!("{port:?}")))
 }
 
-/// Returns 10 bytes of a hash of `text`, encoded as 16 characters.
+/// Returns a 16-character hash of `text` for use in the name of an iptables chain. It is the first 10 bytes of the SHA-256 in base32.
 fn hash(text: &str) -> String {
     let digest = Sha256::digest(text);
     let bits = digest.iter().take(10);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-/// Chains by name, each with its rules.
+/// iptables chains by name, each with its rules.
 pub(in crate::proxy) type Chains = BTreeMap<String, Vec<String>>;
 
 /// The proxy's chains in the iptables tables `nat` and `filter`.
@@ -15,7 +15,7 @@ pub(in crate::proxy) struct Tables {
     pub(in crate::proxy) filter: Chains,
 }
 
-/// The chains that exist as long as the proxy does, each with its table. Some exist in both tables.
+/// The service proxy's fixed iptables chains, which exist whatever the Services are, each with its table. A name may occur in both tables.
 const BASE_CHAINS: [(&str, &str); 6] = [
     ("nat", "KUBE-SERVICES"),
     ("nat", "KUBE-NODEPORTS"),
@@ -35,8 +35,8 @@ const SERVICE_CHAIN_PREFIXES: [&str; 6] = [
 ];
 
 impl Tables {
-    /// Parses the proxy's chains of a previous run from the output of `iptables-save`. Their rules count as unknown, so the chains are
-    /// rewritten or removed.
+    /// Finds the service proxy's chains from a previous run in the output of `iptables-save`. Their rules are marked as unknown, so that
+    /// the next update rewrites or removes each chain.
     pub(in crate::proxy) fn left_behind(saved: &str) -> Tables {
         let mut tables = Tables::default();
         let mut table = "";

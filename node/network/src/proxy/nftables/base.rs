@@ -106,7 +106,7 @@ fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     );
 }
 
-/// Adds the chains that stop packets for Services without endpoints.
+/// Adds the nftables chains that reject packets for Services without endpoints.
 fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     let ip = config.family().nft();
     // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.

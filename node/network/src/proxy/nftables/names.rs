@@ -6,12 +6,12 @@ use sha2::{Digest, Sha256};
 
 use crate::services::{ServiceInfo, ServicePort};
 
-/// The maximum length of a chain name in bytes. A hash in the name keeps truncated names distinct.
+/// The maximum length of the name of a service proxy chain in nftables, in bytes. A hash in the name keeps truncated names distinct.
 pub(super) const MAX_NAME_BYTES: usize = 100;
 /// The number of hash digits in the name of an nftables chain.
 const HASH_DIGITS: usize = 10;
 
-/// The names of a service port's chains: readable, unique and short enough.
+/// The parts from which the names of a Service port's nftables chains are built, so that they are readable, unique and short enough.
 pub(super) struct Names {
     hash: String,
     readable: String,

@@ -34,7 +34,7 @@ pub(in crate::proxy) struct Table {
 }
 
 impl Table {
-    /// Builds the table for a plan, and returns it with its complete ruleset.
+    /// Builds the state of the service proxy's nftables table for `plan`, and returns it with the table's complete ruleset.
     pub(in crate::proxy) fn new(plan: &Plan, config: &ProxyConfig) -> (Table, Ruleset) {
         let services = plan.services.iter();
         let services = services.map(|(key, ports)| (owner(key), service_rules(ports, config)));
@@ -85,7 +85,7 @@ impl Table {
         steps
     }
 
-    /// Returns the table's current content for the chains, sets and elements in `touched`.
+    /// Returns what the proxy's nftables table currently holds for the chains, sets and elements that `touched` names.
     fn part(&self, touched: &Ruleset) -> Ruleset {
         let mut part = touched.clone();
         part.chains

@@ -16,9 +16,9 @@ struct Saved {
 }
 
 impl ServiceCache {
-    /// Overrides the endpoints on this node with `local`, until [`Self::forget_local_endpoints`] is called. While the override is active,
-    /// changes from the masters take effect only at the next call of this method. If Services have not been listed from the API yet, they
-    /// are loaded from the checkpoint in `agent_dir`.
+    /// Makes the Service cache use the endpoints that this node computes for its own pods, `local`, until [`Self::forget_local_endpoints`]
+    /// is called. Meanwhile, changes from the masters take effect only at the next call of this method. If Services have not been listed
+    /// from the API yet, they are loaded from the checkpoint in `agent_dir`.
     pub fn set_local_endpoints(&self, local: &LocalEndpoints<'_>, agent_dir: &Path) {
         let mut masters = self.masters.lock();
         if masters.is_none() {
@@ -52,13 +52,13 @@ impl ServiceCache {
         self.progress.borrow().is_listed()
     }
 
-    /// Returns the last state that the masters sent.
+    /// Returns the Services and EndpointSlices as the masters last sent them, without any endpoints that the node has computed itself.
     pub(crate) fn masters_snapshot(&self) -> Snapshot {
         self.with_masters_state(|state| state.snapshot())
     }
 
-    /// Calls `change` with the Service state that comes from the masters, which the API watches update. During an outage that is the copy
-    /// that was set aside, and otherwise it is the state that readers see.
+    /// Calls `change` with the state of the Services as the API watches last reported it. Normally that is the state that the cache's
+    /// readers see. While no master is reachable, it is a separate copy.
     pub(super) fn with_masters_state<T>(&self, change: impl FnOnce(&mut ServiceState) -> T) -> T {
         match self.masters.lock().as_mut() {
             Some(masters) => change(masters),
