@@ -33,7 +33,7 @@ use machine::process;
 use crate::cli::{Cli, Command};
 pub use run::ExitStatus;
 
-/// Runs the command to its end.
+/// Runs the `xebec` subcommand that `cli` selects, and returns when it has finished.
 pub fn run(cli: Cli) -> Result<()> {
     // The only provider in this process; installing it can only fail if it is there already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

@@ -44,7 +44,7 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// How plugins register with the agent of their node.
+/// The plugin registration API, through which plugins such as CSI drivers register with the node agent.
 pub mod pluginregistration {
     tonic::include_proto!("pluginregistration");
 }

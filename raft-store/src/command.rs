@@ -54,7 +54,8 @@ pub enum Outcome {
     Auth,
 }
 
-/// The origin of a batch: the member that proposed it, the run of that member's process, and the batch's number within the run.
+/// Identifies a batch of commands by the member that proposed it, an id that changes each time that member starts (`boot`), and a sequence
+/// number since that start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     pub member: u64,

@@ -23,8 +23,8 @@ pub enum Bootstrap {
         members: Vec<(String, String)>,
         token: String,
     },
-    /// Joins an existing cluster that has already added this member. The member finds its own identity by asking one of `members` (pairs of
-    /// name and peer URL) for the member that has its peer URLs.
+    /// Joins an existing cluster to which this member has already been added. `members` holds pairs of name and peer URL. The member learns
+    /// its id by fetching the member list from one of them, and finding the entry with its own peer URLs.
     Existing { members: Vec<(String, String)> },
 }
 

@@ -54,7 +54,7 @@ pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     }
 }
 
-/// An [`OpenError`] that distinguishes damage and a full disk from all other errors. It is a separate type because adding a variant to the
+/// An [`OpenError`] that is classified as corrupt data, a full disk or anything else. It is a separate type because adding a variant to the
 /// public `OpenError` would be a breaking change.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {

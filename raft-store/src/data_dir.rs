@@ -46,10 +46,11 @@ pub struct Identity {
     pub format: u32,
     pub cluster_id: u64,
     pub member_id: u64,
-    /// A random number chosen when the directory is created, which distinguishes its data from other data under the same ids.
+    /// A random number that is chosen when a data directory is created. It distinguishes two data directories that have the same cluster id
+    /// and member id.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incarnation: u64,
-    /// Whether the member was added to an existing cluster. It must then never create a cluster under these ids.
+    /// Whether the member was added to an existing cluster. If so, it must never bootstrap a new cluster with its cluster id and member id.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
     /// The number of times that the state database has been replaced. The database is in the directory `state` while this is 0, and in
@@ -62,8 +63,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns this identity with both generation counters reset to 0, for a data directory whose log and state are in `log` and `state`
-    /// without a numeric suffix.
+    /// Returns this identity with its counts of log and state replacements reset to 0. It then describes a data directory whose
+    /// subdirectories are named `log` and `state`, and not `log.N` and `state.N`.
     pub fn without_generations(self) -> Self {
         Self {
             state_generation: 0,
@@ -210,7 +211,7 @@ impl DataDir {
         self.path.join(SNAPSHOTS)
     }
 
-    /// Where the log of the member in `path` is, without opening it.
+    /// Returns the path of the Raft log within the data directory `path`, without opening the data directory.
     pub fn log_in(path: &Path) -> Option<PathBuf> {
         let identity = read_identity(path).ok()??;
         Some(generation(path, LOG, identity.log_generation))
@@ -275,7 +276,7 @@ impl DataDir {
         matches!(state.join("CURRENT").try_exists(), Ok(false)) && state == self.state()
     }
 
-    /// Replaces a file below the directory, durably and as a whole.
+    /// Writes `content` as JSON to `file` in the data directory. The file is replaced atomically and durably.
     pub fn write(&self, file: &Path, content: &impl Serialize) -> io::Result<()> {
         let _temporary_file = self.current.lock();
         write_json(&self.path, file, content)
@@ -305,7 +306,8 @@ impl DataDir {
         self.format() == COMPACT_FORMAT
     }
 
-    /// Durably raises the format to [`COMPACT_FORMAT`]. Log and state stay valid as they are.
+    /// Durably upgrades the data directory's format version to [`COMPACT_FORMAT`], which allows compressed log records. The existing Raft
+    /// log and state database stay valid as they are.
     pub fn make_compact(&self) -> io::Result<()> {
         let mut current = self.current.lock();
         let next = Identity {
@@ -336,8 +338,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Gives the directory another member's identity, with the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`], both
-    /// of which must be durable. Call it while neither is open, and open the directory again afterwards.
+    /// Gives the data directory the cluster id and member id of `new`, and switches it to the state in [`DataDir::next_state`] and the log
+    /// in [`DataDir::next_log`]. Both must be durable. Call it while neither is open, and open the data directory again afterwards.
     pub fn adopt_identity(self, new: Identity) -> io::Result<()> {
         let mut next = *self.current.lock();
         next.cluster_id = new.cluster_id;

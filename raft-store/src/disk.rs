@@ -41,8 +41,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// whether a release was enough.
 const RELEASE_EVERY: Duration = Duration::from_secs(6);
 
-/// How long a shortage of disk space is still reported after it last occurred. The leader retries sending a snapshot at much shorter
-/// intervals, so a lasting shortage is reported without gaps.
+/// How long a member keeps reporting that it lacked the disk space to receive the leader's snapshot. The leader retries sending the
+/// snapshot at much shorter intervals, so a lasting shortage is reported without gaps.
 const SHORTAGE_HOLDS: Duration = Duration::from_secs(30);
 
 /// The disk of one member, as it was last measured.
@@ -52,16 +52,16 @@ pub struct DiskStatus {
     pub free_bytes: u64,
     /// The number of free inodes, or `u64::MAX` on a file system without a limit.
     pub free_inodes: u64,
-    /// The number of free bytes that a low disk needs to recover.
+    /// The number of bytes that must be free before a disk that is low on space stops counting as low.
     pub enough_bytes: u64,
-    /// The number of free inodes that a low disk needs to recover.
+    /// The number of inodes that must be free before a disk that is low on space stops counting as low.
     pub enough_inodes: u64,
     /// Whether the disk has too few free bytes or inodes, or a write is waiting for space.
     pub is_low: bool,
     /// Whether writes that need space are rejected. That is the case if this member's disk is low on space, and the other voters that have
     /// space do not form a majority.
     pub blocks_writes: bool,
-    /// Whether a write found the disk full and is waiting. The member applies nothing meanwhile.
+    /// Whether a write has found the disk full and is waiting for space. Meanwhile the member applies no Raft log entries.
     pub is_waiting: bool,
     /// The time since the disk was last measured.
     pub age: Duration,
@@ -83,8 +83,8 @@ pub struct Disk {
     threshold: Amount,
     reserve: Reserve,
     known: Mutex<DiskState>,
-    /// Whether writes must be rejected because a member is low on disk space, according to the `DiskNotice` of any member in `known`. It is
-    /// cached here because every write checks it.
+    /// Whether writes must be rejected because a member has reported that its disk is low on space. It is derived from the reports in
+    /// `known`, and cached here because every write checks it.
     refuses_writes: AtomicBool,
     /// The number of writes that are waiting for space.
     waiting: AtomicUsize,
@@ -203,8 +203,8 @@ impl Disk {
         is_low
     }
 
-    /// Sets whether this member's disk blocks writes, and expires the old disk notices of other members. Returns this member's own notice,
-    /// which is to be sent to the other members.
+    /// Sets whether writes must be rejected because this member's disk is low on space, and discards other members' expired reports about
+    /// their disks. Returns this member's own report, which is to be sent to the other members.
     pub fn set_blocks_writes(&self, blocks_writes: bool) -> DiskNotice {
         let mut known = self.known.lock();
         known.own.blocks_writes = blocks_writes;
@@ -261,8 +261,8 @@ impl Disk {
             || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
     }
 
-    /// Returns whether the disk has room for a copy of the leader's state of `bytes` bytes, according to [`Self::has_space_for`]. A lack of
-    /// space is logged, and reported by [`Self::missing_bytes`].
+    /// Returns whether the disk has room to receive the leader's snapshot, whose size is `bytes`, according to [`Self::has_space_for`]. A
+    /// lack of space is logged, and reported by [`Self::missing_bytes`].
     pub fn require_space(&self, bytes: u64) -> bool {
         if self.has_space_for(bytes) {
             *self.shortage.lock() = None;

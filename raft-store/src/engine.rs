@@ -32,7 +32,7 @@ use crate::planted::{Bug, planted};
 pub use files::copy_database;
 use files::{failed, has_rows};
 
-/// The open database.
+/// The open RocksDB database that holds the store's state.
 pub struct Engine {
     db: DB,
     write_options: WriteOptions,
@@ -41,7 +41,7 @@ pub struct Engine {
     /// A lock that is held during the garbage collection of blob files. Only one collection may run at a time, because it changes a RocksDB
     /// option.
     collecting: Mutex<()>,
-    /// The first damage that a read or a write has encountered.
+    /// The first data corruption that a read or a write of the database has encountered.
     damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
@@ -50,7 +50,7 @@ pub struct Engine {
 /// Where the database is stored.
 struct Directory {
     path: PathBuf,
-    /// Whether another database has replaced the one in this directory.
+    /// Whether the state database in this directory has been replaced by another one. If so, the directory is deleted when it is dropped.
     retired: AtomicBool,
 }
 
@@ -276,7 +276,7 @@ impl Engine {
         self.flush()
     }
 
-    /// Merges all tables of a family into its last level.
+    /// Compacts all RocksDB table files of a column family into its bottommost level.
     fn merge(&self, family: Family, last_level: BottommostLevelCompaction) {
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(last_level);
@@ -493,7 +493,7 @@ impl Snapshot {
         Snapshot::new(engine.clone(), |engine| engine.db.snapshot())
     }
 
-    /// The database that this is a view of.
+    /// Returns the database from which this snapshot was taken.
     pub fn engine(&self) -> &Arc<Engine> {
         self.borrow_owner()
     }

@@ -207,7 +207,7 @@ pub enum WatchError {
     /// The store was shut down.
     #[error("etcdserver: server stopped")]
     Closed,
-    /// History could not be read.
+    /// The store's history of events could not be read from disk.
     #[error("reading the store failed: {0}")]
     Storage(String),
 }

@@ -19,7 +19,8 @@ pub struct Target {
     pub name: &'static str,
     /// Returns well-formed inputs, which the decoder must accept and from which the fuzzer derives mutated inputs.
     pub samples: fn() -> Vec<Vec<u8>>,
-    /// Decodes the bytes, and returns whether they were accepted. A decoded value must survive a round trip through its encoding.
+    /// The decoder that is fuzzed. It returns whether it accepted the bytes. A decoded value must survive a round trip through its
+    /// encoding.
     pub decode: fn(&[u8]) -> bool,
     /// The number of inputs that the short fuzz run in the tests feeds to this target.
     pub inputs: u64,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Health {
     /// All members, this one included, in the order of their ids.
     pub members: Vec<MemberHealth>,
-    /// The election timeout that currently applies to the member with the longest round-trip time.
+    /// The election timeout that is currently used for the most distant member, which is the one with the longest round-trip time.
     pub election_timeout: Duration,
 }
 
@@ -36,7 +36,7 @@ pub struct MemberHealth {
     /// The minimum number of additional bytes of disk space that the member needs to receive the leader's state, or 0 if it is not waiting
     /// for space.
     pub missing_bytes: u64,
-    /// The member's latest repairs, oldest first.
+    /// The latest occasions on which the member found its own data wrong and replaced it, oldest first.
     pub repairs: Vec<Repair>,
 }
 
@@ -67,8 +67,8 @@ pub struct Repair {
     /// The path to which the repair moved the old data, on the repaired member's machine. It is `None` if nothing was moved, or if the old
     /// data has since been deleted.
     pub old_data: Option<PathBuf>,
-    /// Whether the member's old data contradicted the cluster's data, and so may hold acknowledged writes that the cluster lacks. The store
-    /// never deletes such data.
+    /// Whether the data that this repair replaced contradicted the cluster's data. If so, it may hold acknowledged writes that the cluster
+    /// lacks, and the store never deletes it.
     #[serde(default)]
     pub diverged: bool,
 }

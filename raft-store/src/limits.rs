@@ -12,7 +12,7 @@ pub const MAX_TXN_OPS: usize = 128;
 pub const MAX_TXN_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of bytes that a writing transaction may read, because all other writes wait for it.
 pub const MAX_TXN_READ_BYTES: usize = 256 * 1024 * 1024;
-/// The maximum number of single-key reads in a transaction for which the size of the response is not measured in advance.
+/// A transaction that reads only single keys, and at most this many, is executed without first measuring the size of its response.
 pub const FEW_READS: usize = 8;
 /// The maximum total size in bytes of the transaction responses that their clients have not received yet. Short responses are not counted.
 pub const TXN_RESPONSES_BYTES: usize = 2 * MAX_TXN_RESPONSE_BYTES;
@@ -45,25 +45,25 @@ pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
-/// The largest number of commands in a batch for which the only voter of a cluster waits before it writes the next log entry. The brief
-/// wait lets the clients that it has just answered send their next commands, so that those share one entry.
+/// The number of concurrent commands above which a cluster's only voter stops waiting for more. With fewer, it waits briefly before it
+/// writes the next log entry, so that the clients that it has just answered can add their next commands to that entry.
 pub const GATHERED_COMMANDS: usize = 32;
-/// How long a sole voter lingers for more commands before it proposes a batch.
+/// How long the only voter of a cluster waits for more commands before it proposes them as one batch.
 pub const GATHERING_TIME: Duration = Duration::from_micros(150);
-/// The time limit for the next write to arrive after a batch was answered. If it arrives within this time, the only voter of a cluster
-/// waits briefly for the batch's other clients to write again, so that their writes share one log entry.
+/// If a write arrives within this time after the previous batch of writes was answered, a cluster's only voter expects that batch's other
+/// clients to write again too. It then waits briefly for them, so that their writes share one log entry.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
-/// The base-2 logarithm of the longest pause in waiting for commands, counted in batches. The only voter of a cluster normally waits
-/// briefly for more commands before it proposes a batch. If its clients' next writes do not arrive in time, it proposes the following
-/// batches without waiting. The number of those batches doubles with each unsuccessful wait, up to this limit.
+/// Limits a backoff in the batching of writes. A cluster's only voter normally waits briefly for more commands before it proposes a batch.
+/// If none arrive in time, it skips that wait for a number of batches, which doubles after each unsuccessful wait. This is the base-2
+/// logarithm of the largest such number.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
 /// The longest time that a command waits for other commands to share its disk sync with, even if its caller allows a longer delay.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The number of commands waiting to be batched at which they are proposed without further delay. It is limited because their callers hold
-/// connections and flow control seats while they wait.
+/// The maximum number of commands that are delayed so that they can share a disk sync. Once this many are waiting, they are proposed at
+/// once, because their callers hold connections and API Priority and Fairness seats while they wait.
 pub(crate) const DELAYED_COMMANDS: usize = 8;
-/// A command may be delayed so that it shares a disk sync with other commands. After this many delays in a row have gained nothing, delays
-/// are suspended for [`DELAY_PAUSE`].
+/// A command may be delayed so that it shares a disk sync with other commands. After this many delays in a row have saved no sync, commands
+/// are not delayed for the duration [`DELAY_PAUSE`].
 pub(crate) const DELAYS_WITHOUT_GAIN: u32 = 3;
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_secs(30);
 /// A command that arrives within this time after a batch was proposed probably comes from a caller that was waiting for that batch.
@@ -74,8 +74,8 @@ pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;
 /// The maximum mean disk sync time at which the only voter of a cluster writes its log on the member's own thread. With a slower disk, the
 /// background flusher writes the log, so that the member's thread can do other work.
 pub const LOG_SYNC_FLUSHED_HERE: Duration = Duration::from_millis(2);
-/// The number of log syncs (fsyncs) that an election may have to wait for, one after another. One sync stores the votes and one is made for
-/// the new leader. Before each of those two, the disk may have to finish a sync that is already running.
+/// The number of consecutive disk syncs that a Raft election may have to wait for. One sync stores the votes, and another is made for the
+/// new leader. Each of the two may first have to wait for a sync that is already running.
 pub const CANDIDACY_SYNCS: u32 = 4;
 /// The time after which a candidacy counts as failed, however slow the disks are.
 pub const LONGEST_CANDIDACY: Duration = Duration::from_secs(5);
@@ -116,7 +116,8 @@ pub const PROMOTION_LAG_ENTRIES: u64 = 1_000;
 /// How long a request may wait for consensus, in addition to two election timeouts, as in etcd.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The number of accepted batches that the leader remembers for each member, to detect duplicates.
+/// How many recently accepted batches of commands the leader remembers for each member, so that it can detect a batch that is proposed
+/// twice.
 pub const PROPOSALS_REMEMBERED: usize = 256;
 /// The maximum size in bytes of a message from a peer that has not identified itself yet, or is not a member.
 pub const PEER_HELLO_BYTES: usize = 64 * 1024;
@@ -146,8 +147,8 @@ pub const WATCH_RING_REVISIONS: usize = 16_384;
 /// The maximum number of revisions in one watcher's queue. A watcher that falls further behind reads its events from the stored history
 /// instead.
 pub const WATCH_QUEUE_REVISIONS: usize = 1_024;
-/// The size in bytes of the events in a watcher's queue, including previous states, at which it falls back to reading history. A single
-/// revision may be larger.
+/// The maximum size in bytes of the events in one watcher's queue, including their previous values. A watcher that falls further behind
+/// reads its events from the stored history instead. A single revision may exceed the limit.
 pub const WATCH_QUEUE_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum number of revisions in one batch that is delivered to a watcher.
 pub const WATCH_BATCH_REVISIONS: usize = 1_000;
@@ -189,10 +190,9 @@ pub const TOMBSTONE_SHARE: f64 = 0.5;
 pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
 /// The number of bytes by which the garbage in blob files must exceed their live values before the files are rewritten.
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
-/// The number of bytes that compactions may remove before the removals are flushed to disk.
+/// Once compaction has removed this many bytes of old key versions, the database is flushed to disk.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
-/// The number of historical changes that a compaction must remove before the removals are flushed to disk, even if they amount to only a
-/// few bytes.
+/// Once compaction has removed this many old key versions, the database is flushed to disk, even if they amount to only a few bytes.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// The size of RocksDB's write buffer for each column family, in bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
@@ -222,8 +222,8 @@ pub const DISK_RESERVE_INODES: u64 = 256;
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
-/// How long a member's report of the state of its disk, such as low space, stays valid after it arrives. For the same time, a member that
-/// has responded to such a report is assumed to have enough disk space, unless it has reported otherwise.
+/// How long a member's report about its free disk space stays valid after it arrives. A member that acknowledges such a report is assumed
+/// to have enough space for the same time, unless it has reported otherwise.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// The interval between measurements of the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -253,13 +253,13 @@ pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The usual interval at which the members compare the hashes of their state, to detect diverged data. Each comparison reads a member's
 /// whole state once.
 pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// How long another member may take to compute its hash.
+/// How long to wait for another member to compute the hash of its data, when members compare their data to detect corruption.
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a starting member waits for the first comparison of its state hash with those of other members.
 pub const HASH_CHECK_AT_START: Duration = Duration::from_secs(20);
-/// The number of past repairs that are remembered.
+/// The number of past repairs that a member keeps in its history. In a repair, a member replaces its own data after finding it wrong.
 pub const REPAIRS_KEPT: usize = 8;
-/// The number of past repairs whose old data is kept.
+/// The number of old copies of its data that a member keeps. It sets one aside each time it repairs itself by replacing that data.
 pub const OLD_DATA_KEPT: usize = 3;
 /// The maximum number of linearizable reads that are queued for a read-index round. Further reads wait to enter the queue.
 pub const MAX_QUEUED_READS: usize = 16_384;

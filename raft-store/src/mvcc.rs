@@ -31,7 +31,7 @@ use engine::EngineError;
 /// The newest revision and the compacted revision of a view of the store, which bound the revisions that can be read from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionBounds {
-    /// The newest revision.
+    /// The store's current revision, which is the newest one that can be read.
     pub revision: i64,
     /// The revision up to which the history has been compacted, or 0 if nothing has been compacted.
     pub compacted: i64,

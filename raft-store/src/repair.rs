@@ -29,8 +29,8 @@ pub use inspect::{Inspection, inspect};
 pub use waiting::{Contact, await_leader};
 
 const HISTORY: &str = "repairs.json";
-/// The extension of an empty marker file. The marker has the same base name as the old data that a repair has moved aside, and records that
-/// this data had diverged from the cluster's.
+/// The extension of an empty file that marks old data as diverged from the cluster's. The file has the same base name as the directory into
+/// which a repair has moved that data.
 const DIVERGED: &str = "diverged";
 
 static RESTART_WANTED: AtomicBool = AtomicBool::new(false);
@@ -44,10 +44,10 @@ pub fn restart_wanted() -> bool {
 /// The kind of defect in a member's data, as `repair.json` records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
-    /// Part of the data cannot be read. Checksums prevent that part from being served, so the member may try to keep running if no other
-    /// member can repair it.
+    /// Part of the member's data cannot be read. Checksums prevent that part from being served, so the member may try to keep running if no
+    /// other member can repair it.
     Unreadable,
-    /// The data can be read, but differs from the cluster's.
+    /// The member's data can be read, but differs from that of the other members.
     Wrong,
 }
 
@@ -75,9 +75,10 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
     }
 }
 
-/// Updates `repairs` from the data directories that earlier repairs have moved aside into `directory`. If such old data has a `diverged`
-/// marker file, which means that it contradicted the cluster's data, its repair is marked as diverged, and is added to `repairs` if it is
-/// missing there. This raises the alarm for that data again, in case the list of repairs was lost or was rewritten by Xebec 0.4.
+/// Rebuilds the warnings about diverged data, in case the list of `repairs` was lost or was rewritten by Xebec 0.4.
+///
+/// `directory` holds the old data that earlier repairs have replaced. A `diverged` marker file next to such data means that it contradicted
+/// the cluster's data. The repair for that data is then marked as diverged, and is added to `repairs` if it is missing.
 fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Repair>) {
     // The folder may be the file system's own, which only root can read.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -198,8 +199,8 @@ impl Repairs {
         }
     }
 
-    /// Moves the member's log and state to a directory for old data, and creates an empty log with a vote for the leader that ordered the
-    /// repair. The log and the state must both be closed.
+    /// Begins a repair: moves the member's Raft log and state database into a directory that keeps old data, and creates an empty log. That
+    /// log holds a vote for the leader that ordered the repair. The log and the database must both be closed.
     pub fn move_aside(&self, order: RepairOrder) -> Result<(), OpenError> {
         let aside = {
             let mut marker = self.marker.lock();
@@ -264,7 +265,8 @@ impl Repairs {
             .try_for_each(|directory| File::open(directory)?.sync_all())
     }
 
-    /// Marks the pending repair as finished. Call it once the member has durably stored everything that it may ever have acknowledged.
+    /// Marks the pending repair of this member's data as finished. Call it once the member again holds, durably, every log entry that it
+    /// may have acknowledged before the repair.
     pub fn finish(&self) -> io::Result<()> {
         let marker = self.marker.lock().clone().expect("a repair is pending");
         self.history.lock().number = marker.number;
@@ -313,7 +315,7 @@ impl Repairs {
         Ok(())
     }
 
-    /// Stops listing old data that an operator has deleted. This call blocks.
+    /// Updates the list of past repairs, so that it no longer names directories of old data that an operator has deleted. This call blocks.
     pub fn forget_deleted(&self) {
         let listed = self.list().into_iter().filter_map(|repair| repair.old_data);
         let deleted: Vec<PathBuf> = listed.filter(|path| !path.exists()).collect();
@@ -322,7 +324,8 @@ impl Repairs {
         }
     }
 
-    /// Records on disk that the cluster has other members, so that a member that loses its state waits for them. This call blocks.
+    /// Records in the data directory that the cluster has other members. If this member later loses its state, it then waits for them
+    /// instead of creating a new cluster. This call blocks.
     pub fn note_other_members(&self) {
         if let Err(error) = self.data_dir.mark_joined() {
             tracing::debug!(%error, "failed to record that the cluster has other members; retrying");

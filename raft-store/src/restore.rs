@@ -111,8 +111,9 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
     })
 }
 
-/// Restores a snapshot like [`restore`], and advances the state to the later `revision`. `fill` must load at least the last change of each
-/// key that has changed since the snapshot. All history before that revision is compacted.
+/// Restores a snapshot like [`restore`], and then rolls the state forward to the later `revision`. The callback `fill` supplies the changes
+/// in between, and must load at least the last change of each key that has changed since the snapshot. All history before `revision` is
+/// compacted.
 pub fn restore_and_advance(
     path: &Path,
     options: &RestoreOptions,
@@ -131,7 +132,8 @@ pub fn restore_and_advance(
     })
 }
 
-/// Lets `build` create the data directory under a temporary name, and then renames it.
+/// Creates a restored data directory atomically. `build` fills a directory with a temporary name, which is then renamed to the data
+/// directory's name.
 fn build_aside<E: From<RestoreError>>(
     options: &RestoreOptions,
     build: impl FnOnce(&Path) -> Result<(), E>,
@@ -191,8 +193,8 @@ fn check_members(options: &RestoreOptions) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// The ids of the new cluster and its members. They are the same for all members that restore the same file with the same flags, and differ
-/// otherwise.
+/// The cluster id and member ids of a cluster that is restored from a snapshot. All members compute the same ids if they restore the same
+/// file with the same flags, and different ids otherwise.
 struct NewIds {
     cluster: u64,
     members: BTreeMap<String, u64>,

@@ -123,7 +123,7 @@ impl Background {
         Ok(Self::Thread(thread?))
     }
 
-    /// Waits until the future has ended, and returns whether it did so without a panic.
+    /// Waits until the background future has finished, and returns whether it did so without a panic.
     pub async fn ended(self) -> bool {
         match self {
             Self::Thread(thread) => {

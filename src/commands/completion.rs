@@ -126,7 +126,7 @@ async fn candidates(question: &Question) -> Result<Vec<String>> {
     })
 }
 
-/// A resource of the API.
+/// An API resource type, as discovery reports it, for shell completion.
 struct Type {
     /// The API path of the resource's group and version.
     path: String,

@@ -78,8 +78,8 @@ impl LocalMaster {
         self.installed.is_some() && Service::SERVER.init().is_booted()
     }
 
-    /// Runs `work` while no master runs on the directory. An installed service is stopped before, and afterwards started and waited for. If
-    /// the work fails, the service is started only if it was running before.
+    /// Runs `work` while no master is running on the data directory. If the master is installed as a service, the service is stopped first.
+    /// Afterwards it is started again, and the call waits for it. If `work` fails, the service is started only if it was running before.
     pub async fn while_stopped<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

@@ -11,8 +11,8 @@ use crate::cli::Command;
 use crate::cli::kubelet::LABEL_RULES;
 use crate::cli::migrate::{MachineArgs, MigrateArgs, Step};
 
-/// The preflight checks that can run while the old installation still exists. The other checks cannot, because they examine the ports and
-/// the network that the old installation still holds.
+/// The preflight checks that `xebec migrate` can run while the Kubernetes installation that it replaces still exists. The other checks
+/// examine the ports and the network that this installation still holds.
 const CHECKS_BESIDE_THE_OLD: [&str; 6] =
     ["programs", "kernel", "disk", "security", "master", "token"];
 const OWN_FLAGS: OwnFlags = OwnFlags {

@@ -144,8 +144,9 @@ fn print_next_steps(aside: Option<&Path>) {
     );
 }
 
-/// Prints the condition under which the restored master replaces the original cluster rather than running a copy of it. Which of the two
-/// happens is not known yet, because the master's name and address are determined only when it starts.
+/// Tells the operator that the restored master replaces the original cluster if it has the name or address of one of the `former` members,
+/// and otherwise runs a copy of it. Which case applies is not known yet, because the master's name and address are determined only when it
+/// starts.
 fn explain_copy(former: &[raft_store::Member]) {
     if former.is_empty() {
         return;

@@ -513,7 +513,8 @@ fn keep_heartbeat(
     }))
 }
 
-/// Waits for a quorum, loads the CA and keys if they were rotated while this master was down, and returns the masters' versions.
+/// Waits until the store has a quorum, and reloads the cluster's CA and keys if they were rotated while this master was down. Returns the
+/// masters' software versions.
 async fn catch_up(
     args: &ServerArgs,
     resolved: &ResolvedConfig,

@@ -113,7 +113,7 @@ async fn prepare_data_dir(args: &StoreArgs, config: &raft_store::Config) -> Resu
     Ok(())
 }
 
-/// Logs how the flags that only etcd uses were handled.
+/// Logs the warnings about the etcd flags that `xebec store` was given, and lists those that have no effect.
 fn log_notices(notices: &FlagNotices) {
     for warning in &notices.warnings {
         tracing::warn!("{warning}");
@@ -169,8 +169,8 @@ fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     Ok((config, options))
 }
 
-/// Returns the listeners for clients, followed by those that serve only metrics and health. The flag of each listener is `true` if it is of
-/// the second kind.
+/// Returns the listeners of `xebec store`: those for clients, followed by those that serve only metrics and health. Each is paired with
+/// `true` if it serves only metrics and health.
 fn listeners(args: &StoreArgs) -> Result<Vec<(Listener, bool)>> {
     let of = |flag: &'static str, urls: &[String], metrics_only| {
         let parse = |url: &String| {
@@ -214,7 +214,7 @@ async fn serve(
     Ok(servers)
 }
 
-/// One of the URLs to listen on.
+/// A URL on which `xebec store` listens, parsed into a socket address and whether it uses TLS.
 struct Listener {
     address: SocketAddr,
     tls: bool,

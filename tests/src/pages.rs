@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use testbed::repository;
 
-/// The manual's procedures whose commands need Xebec installed as a service, each as a page and a heading. `tests/install/procedures.rs`
+/// The manual's procedures whose commands need Xebec installed as a service, each as a page and a heading. `long/install/procedures.rs`
 /// runs them.
 const PROCEDURES: [(&str, &str); 7] = [
     ("docs/backups.md", "Take a snapshot now"),

@@ -86,7 +86,8 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ),
 ];
 
-/// The forbidden direct dependencies: the folders of crates, what their own manifests must not name, and why.
+/// The forbidden direct dependencies. Each row holds the folder of a crate, the crates that its own `Cargo.toml` must not list, and the
+/// reason.
 const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
     (
         "raft-store",
@@ -102,7 +103,7 @@ const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
 
 const API_SERVER: &str = "control-plane/api-server/src/";
 
-/// The layers of the node's crates, lowest first.
+/// The crates of the node agent in dependency order, lowest layer first.
 const NODE_LAYERS: [&str; 9] = [
     "node-io",
     "node-network",
@@ -246,7 +247,8 @@ fn node_crates_depend_only_on_lower_layers() {
     report(findings);
 }
 
-/// Returns the names of the top-level modules and items of its own crate that `file` refers to. `path` is the file's path below `src/`.
+/// Returns the first segment of each `crate::` path in `file`, which names a top-level module or item of the file's own crate. `path` is
+/// the file's path below `src/`.
 fn root_names(file: &File, path: &str) -> Vec<String> {
     let code: String = file
         .product_lines()

@@ -30,7 +30,7 @@ use crate::temp_dir::TempDir;
 pub use init::init;
 pub use network::{ADDRESS, SLIRP};
 
-/// The name of the Node, and its host name.
+/// The Node name and host name of a test cluster's real node.
 pub const NAME: &str = "xebec";
 /// The hidden subcommand that runs [`supervise`], or with `--init` runs [`init`].
 pub const COMMAND: &str = "test-node";
@@ -97,7 +97,7 @@ impl RealNode {
         ))
     }
 
-    /// Starts the agent with this join token, and waits until it has imported the images.
+    /// Starts the test node's agent with the join token `token`, and waits until the node has imported its container images.
     pub async fn join(&mut self, token: &str) -> Result<()> {
         let mut output = self
             .supervisor
@@ -111,7 +111,7 @@ impl RealNode {
         }
     }
 
-    /// Completes if the node exits by itself, in which case it has already printed the reason.
+    /// Waits until the test node exits by itself, and returns an error that says so. The node has then already printed the reason.
     pub async fn ended(&mut self) -> Error {
         let _ = self.supervisor.wait().await;
         anyhow!("the node has not started")

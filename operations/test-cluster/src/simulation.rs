@@ -29,7 +29,7 @@ pub(crate) async fn create(client: &Client, count: u16) -> Result<Vec<String>, S
     Ok(names)
 }
 
-/// Runs the simulation until the future is dropped. Pods get one address from each of `pod_ranges`.
+/// Simulates a test cluster's nodes, pods and volumes until the future is dropped. Each pod gets one address from each of `pod_ranges`.
 pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>) {
     let informers = Informers::new(client.backend().clone());
     tokio::join!(

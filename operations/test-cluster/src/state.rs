@@ -70,7 +70,8 @@ impl State {
         }
     }
 
-    /// Reads a saved state or a master's snapshot for a new cluster. Also returns notes on what was left out.
+    /// Reads the objects with which a test cluster starts, from a file that `--save` wrote or from a datastore snapshot of a real cluster.
+    /// Also returns notes for the user about what was left out.
     pub fn load(
         file: &Path,
         token: Option<&str>,
@@ -206,7 +207,8 @@ fn line(value: &impl Serialize) -> Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Returns the settings for a snapshot that stores none: the defaults, with the address range that its Services use.
+/// Derives the cluster settings for a datastore snapshot that contains none. They are the defaults, except that the Service address range
+/// is taken from the snapshot's ServiceCIDR object.
 fn settings_of(objects: &[Entry]) -> Result<ClusterSettings> {
     let mut flags = Values::new();
     if let Some(entry) = objects

@@ -39,7 +39,8 @@ impl Access {
         self.link.lock().clone()
     }
 
-    /// Exchanges the link's one-time token in `headers` for the session token, and generates a new link token.
+    /// Logs a browser in to the web UI. If `headers` contain the one-time token from the link that opens the UI, returns the session token
+    /// and generates a new one-time token.
     pub fn redeem(&self, headers: &HeaderMap) -> Option<String> {
         let mut link = self.link.lock();
         bears(headers, &link).then(|| {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// The minimum length of a value that is redacted. A shorter value would match parts of ordinary words.
 const MIN_LENGTH: usize = 6;
-/// The maximum number of Secrets and ConfigMaps that are read.
+/// The maximum number of Secrets and ConfigMaps that are read to find the values that the diagnostic report must redact.
 const MAX_READS: usize = 200;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 

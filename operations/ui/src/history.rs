@@ -2,7 +2,8 @@
 
 use api_machinery::dns_subdomain_errors;
 
-/// The query parameters that are forwarded to the API. No others are, so the page cannot request the values of Secrets.
+/// The query parameters that the web UI's server forwards from the browser to the history API. It drops all others, so that the browser
+/// cannot request the values of Secrets.
 const PARAMETERS: [&str; 5] = ["resource", "name", "before", "limit", "diff"];
 
 /// Translates `query`, the query string from the web page, into the path and query of a request to the history API. Returns `None` if the

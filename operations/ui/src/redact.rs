@@ -51,7 +51,8 @@ impl KnownSecrets {
         Self(matcher.expect("the values are less than 2 GiB"))
     }
 
-    /// Returns `text` without the known secrets, and without what [`redact`] removes.
+    /// Returns `text` with the known secret values redacted. Anything else that looks like a credential is redacted too, as [`redact`]
+    /// does.
     pub fn remove_from(&self, text: &str) -> String {
         without(
             text,

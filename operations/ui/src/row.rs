@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 /// Rows keyed by [`Row::key`].
 pub type Rows = BTreeMap<Arc<str>, Arc<Row>>;
 
-/// How much attention a row needs, least first.
+/// The severity of an object's status in the UI, ordered from least to most severe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// The object has finished, or is turned off.
+    /// The object is inactive without having a problem, like a completed pod, a workload without replicas or a cordoned Node.
     Idle,
     #[default]
     Ok,
@@ -29,11 +29,12 @@ pub struct Row {
     pub level: Level,
     /// The status in one word, as kubectl shows it.
     pub status: String,
-    /// The cause of the status, if the status needs an explanation.
+    /// The reason for the status that the UI shows for an object, if that status needs an explanation.
     pub why: String,
-    /// The key of the object that this row belongs to: for a pod its workload, and for an Event the object that the Event is about.
+    /// The key (`KIND/NAMESPACE/NAME`) of the object under which the UI groups this table row. For a pod that is its workload, and for an
+    /// Event it is the object that the Event is about.
     pub owner: String,
-    /// The fields that are specific to the row's kind.
+    /// The fields of a UI table row that depend on the kind of the object that it shows.
     #[serde(flatten)]
     pub fields: Map<String, Value>,
 }
@@ -76,7 +77,8 @@ impl Row {
         key(self.kind, &self.namespace, &self.name)
     }
 
-    /// Returns the text of a kind-specific field, or an empty string if there is none.
+    /// Returns the text of `field`, one of the fields of this UI table row that depend on the object's kind. Returns an empty string if the
+    /// row has no such text.
     pub fn text(&self, field: &str) -> &str {
         self.fields
             .get(field)

@@ -20,7 +20,7 @@ use crate::kinds::{self, CAUSES, Kind, NETWORK, NODE_METRICS, POLICIES, WORKLOAD
 use crate::row::{Level, Row, Rows};
 use crate::view;
 
-/// The interval within which changes are batched before they are sent to the page.
+/// How long changes to table rows are batched before they are sent to the web UI's page.
 const BATCH: Duration = Duration::from_millis(400);
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(3);
@@ -36,7 +36,7 @@ pub struct Sources {
     /// watch events.
     confidential: Mutex<Confidential>,
     namespace: Option<String>,
-    /// The rows, grouped by their source.
+    /// The UI's table rows, grouped by the kind of API object that they were read from.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
     changed: Notify,
 }
@@ -75,8 +75,8 @@ fn row(kind: &Kind, object: &mut DynamicObject) -> Row {
 }
 
 impl Sources {
-    /// Creates the sources for `namespace`. Without one, they cover all namespaces or, if the user may not list all pods, the namespace of
-    /// the kubeconfig's context.
+    /// Creates the UI's data sources, which read the objects in `namespace`. If that is `None`, they read all namespaces. If the user may
+    /// not list pods in all namespaces, they fall back to the namespace of the kubeconfig's context.
     pub async fn new(client: Client, namespace: Option<String>) -> Self {
         let mut sources = Self {
             client: watch::Sender::new(client),
@@ -105,17 +105,18 @@ impl Sources {
         self.client.borrow().clone()
     }
 
-    /// Moves all watches to another master. Watches on a master that has lost power would never end by themselves.
+    /// Restarts all of the UI's watches with `client`, which connects to another master. A watch on a master that has lost power would
+    /// never end by itself.
     pub fn switch_to(&self, client: Client) {
         self.client.send_replace(client);
     }
 
-    /// Returns the only namespace that is shown, or `None` if all are shown.
+    /// Returns the namespace to which the UI is restricted, or `None` if it shows all namespaces.
     pub fn namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
     }
 
-    /// Replaces the rows of a source.
+    /// Replaces all UI table rows that were read from `source`, which names a kind of API object.
     pub fn set(&self, source: &'static str, rows: Vec<Row>) {
         self.change(source, |known| {
             *known = rows.into_iter().map(Row::entry).collect()
@@ -198,7 +199,7 @@ impl Sources {
         .await;
     }
 
-    /// Reads all sources once, and returns their rows.
+    /// Lists every kind of object that the UI shows once, without watching, and returns the resulting table rows.
     pub async fn read(&self) -> Rows {
         self.load(
             kinds::watched().chain([&NODE_METRICS, &POLICIES]),
@@ -240,8 +241,9 @@ impl Sources {
         rows
     }
 
-    /// Loads the objects that [`Self::failing`] needs. The call may be cancelled. The Events and claims that explain a failure are loaded
-    /// only for the namespaces of the first `explained` failing rows.
+    /// Loads from the API the objects from which [`Self::failing`] finds failing workloads, Services and Ingresses. The Events and
+    /// PersistentVolumeClaims that explain a failure are loaded only for the namespaces of the first `explained` failing objects. The call
+    /// may be cancelled.
     pub async fn read_failing(&self, explained: usize) {
         let ([pods, causes @ ..], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
         // Each kind follows those whose absence would make it look broken.
@@ -265,7 +267,7 @@ impl Sources {
         }
     }
 
-    /// Keeps `view` current, and never returns.
+    /// Watches the API, and publishes the UI's table rows to `view` whenever they change. It never returns.
     pub(crate) async fn follow(&self, view: watch::Sender<Arc<Rows>>) {
         let metrics = async {
             loop {
@@ -292,8 +294,8 @@ impl Sources {
         futures::future::join3(watches, metrics, publish).await;
     }
 
-    /// Watches one kind forever. Each failure starts a new list instead of resuming the watch, because only a complete list removes the
-    /// failure's notice from the rows.
+    /// Keeps the UI's rows for `kind` up to date, forever. A failed watch is shown as a `Notice` row. It is followed by a new list instead
+    /// of being resumed, because only a complete list removes that row.
     async fn keep_watching(&self, kind: &Kind) {
         use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
         self.insert(
@@ -314,7 +316,8 @@ impl Sources {
         }
     }
 
-    /// Lists and watches one kind. The previous rows are kept until the list is complete.
+    /// Lists and watches the objects of `kind`, and keeps their UI table rows up to date. The previous rows are kept until the list is
+    /// complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
         let mut events =
             watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();

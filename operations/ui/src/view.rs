@@ -49,12 +49,13 @@ pub fn join(rows: &Rows) -> Rows {
 
 struct Causes<'a> {
     rows: &'a Rows,
-    /// The last warning about each object, or else its last Event. The key is the uid, because a name may have belonged to another object.
+    /// The last Warning Event about each object, or its last Event of any type if it has no warning. The map is keyed by the object's uid,
+    /// because its name may earlier have belonged to another object.
     events: HashMap<&'a str, &'a Row>,
     /// Why the node stopped a container, by the pod's uid and the container's name.
     stops: HashMap<(&'a str, &'a str), &'static str>,
-    /// For each workload, the row of its pod with the most serious problem. A pod that has failed and was replaced is chosen last, because
-    /// it explains the least.
+    /// For each workload, the UI table row of the pod that has the most serious problem. A pod that has failed and was replaced is chosen
+    /// last, because it says the least about why the workload is failing.
     pods: HashMap<&'a str, &'a Row>,
 }
 
@@ -128,8 +129,8 @@ impl<'a> Causes<'a> {
         (event.level >= at_least).then(|| event.why.clone())
     }
 
-    /// Returns why the node stopped the pod's failing container. The exit code of a container that was sent SIGKILL or SIGTERM does not
-    /// show the reason.
+    /// Returns which failed probe or hook made the node stop the pod's failing container, as a sentence. The exit code of a container that
+    /// was sent SIGKILL or SIGTERM does not show that reason.
     fn stop(&self, pod: &Row) -> Option<String> {
         let failed = self.stops.get(&(pod.text("uid"), pod.text("failing")))?;
         let (subject, code) = pod.why.split_once("exited with code ")?;

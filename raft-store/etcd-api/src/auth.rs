@@ -38,7 +38,7 @@ pub struct AuthOptions {
 /// The kind of token that a client receives when it authenticates with a password.
 #[derive(Clone, Debug)]
 pub enum TokenProvider {
-    /// A random token, which a member forgets when it has been unused for this long.
+    /// etcd's simple auth tokens, which are random strings. A member forgets a token that has been unused for the given duration.
     Simple(Duration),
     Jwt(Arc<Jwt>),
     /// No tokens are issued: only certificates authenticate.

@@ -27,11 +27,11 @@ const REPLACEMENT: &[u8] = b"etcd";
 /// Bytes read from the network at a time.
 const READ: usize = 16 * 1024;
 
-/// The rewriter's position in the stream of HTTP/2 frames.
+/// The parser's position in a stream of HTTP/2 frames whose `:authority` header is being rewritten.
 enum State {
-    /// Inside the connection preface, of which this many bytes have been seen.
+    /// The stream is still in the HTTP/2 connection preface. The field is the number of preface bytes seen so far.
     Preface(usize),
-    /// This many bytes pass through unchanged before the next frame begins.
+    /// The field is the number of bytes of the HTTP/2 stream that pass through unchanged before the next frame begins.
     Pass(usize),
     /// The connection is not HTTP/2, so all bytes pass through unchanged.
     Plain,
@@ -84,7 +84,8 @@ impl Rewriter {
         }
     }
 
-    /// Consumes the header of a frame, or the whole frame if it is a HEADERS frame. Returns the rest of `input`.
+    /// Moves the header of the next HTTP/2 frame from `input` to `out`. A HEADERS frame is moved whole, with its `:authority` rewritten.
+    /// Returns the rest of `input`.
     fn frame<'a>(&mut self, input: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         let missing = self.wanted() - self.partial.len();
         let (head, rest) = input.split_at(missing.min(input.len()));
@@ -153,7 +154,8 @@ fn rewrite(frame: &mut Vec<u8>) {
     frame[..3].copy_from_slice(&[(length >> 16) as u8, (length >> 8) as u8, length as u8]);
 }
 
-/// The position, in a block of headers (HPACK, RFC 7541), of a literal `:authority` value that is a URL.
+/// Searches an HTTP/2 header block (HPACK, RFC 7541) for a literal `:authority` value that is a URL. Returns the start and end offsets of
+/// that value.
 fn find_url(block: &[u8]) -> Option<(usize, usize)> {
     /// The index of `:authority` in HPACK's static table.
     const AUTHORITY: usize = 1;

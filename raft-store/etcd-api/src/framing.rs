@@ -21,11 +21,11 @@ impl Framing {
         }
     }
 
-    /// Appends the next chunk of the body.
+    /// Appends the next chunk of a gRPC request body to the buffered message.
     ///
     /// # Errors
     ///
-    /// The message, or the length that its header declares, is too large.
+    /// Fails if the message, or the length that its header declares, is too large.
     pub fn take(&mut self, data: Bytes) -> Result<(), Status> {
         self.whole = joined(std::mem::take(&mut self.whole), data);
         let limit = self.limit;
@@ -38,11 +38,11 @@ impl Framing {
         Ok(())
     }
 
-    /// Returns the message once the body has ended.
+    /// Returns the gRPC message of a unary request. Call it once the request body has ended.
     ///
     /// # Errors
     ///
-    /// The message is compressed or truncated, or more data follows it.
+    /// Fails if the message is compressed or truncated, or if more data follows it.
     pub fn end(mut self) -> Result<Bytes, Status> {
         let incomplete = || Status::internal("unexpected EOF");
         let len = announced(&self.whole).ok_or_else(incomplete)?;

@@ -1,4 +1,4 @@
-//! The state that all services share: the store, this member's identity, and the options of the API.
+//! The state that all gRPC services of the etcd API share: the store, this member's identity, and the options.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl Default for Options {
     }
 }
 
-/// etcd's API over one member of the store. Cheap to clone.
+/// The server that implements etcd's API on top of one member of the store. It is cheap to clone.
 #[derive(Clone)]
 pub struct Front {
     pub(crate) store: Store,
@@ -91,7 +91,7 @@ impl Front {
         }
     }
 
-    /// Returns a clone that serves one call with the given credentials.
+    /// Returns a clone of this etcd API server that serves one call on behalf of the caller with `credentials`.
     pub(crate) fn for_caller(&self, credentials: Option<Credentials>) -> Self {
         Self {
             credentials,

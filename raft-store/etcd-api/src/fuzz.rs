@@ -12,9 +12,9 @@ use crate::authority::{PREFACE, rewrite_untrusted};
 use crate::convert;
 use crate::framing::Framing;
 
-/// The maximum number of operations in a transaction, equal to the default.
+/// The maximum number of operations in a transaction during fuzzing. It is the same as the store's default.
 const MAX_OPS: usize = 128;
-/// The maximum message size in bytes. It is small, so that some inputs exceed it.
+/// The maximum size in bytes of a gRPC message during fuzzing. It is small, so that some fuzz inputs exceed it.
 const MAX_MESSAGE: usize = 200;
 
 const TARGETS: &[Target] = &[

@@ -37,7 +37,7 @@ macro_rules! unary {
     };
 }
 
-/// Builds the gateway handler of a method with one request and a stream of responses.
+/// Builds the JSON gateway's HTTP handler for a server-streaming gRPC method, which takes one request and returns a stream of responses.
 macro_rules! responses {
     ($service:ident::$method:ident) => {
         streaming(async |front: Front, mut requests: Vec<_>| {

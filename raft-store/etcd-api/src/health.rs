@@ -64,7 +64,7 @@ pub(crate) fn text(status: StatusCode, body: impl Into<Body>) -> Response<Body> 
     respond(status, "text/plain; charset=utf-8", body)
 }
 
-/// A response in JSON.
+/// Builds an HTTP response with the content type `application/json`.
 pub(crate) fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
     respond(status, "application/json", body)
 }

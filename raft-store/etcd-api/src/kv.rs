@@ -11,7 +11,7 @@ use crate::convert::{delete_request, put_request, range_request, txn_request};
 use crate::front::{Front, not_for_learners};
 use crate::range_stream;
 
-/// Wrappers of the store's calls that authorize the caller first.
+/// These methods authorize the caller, and then forward the request to the store.
 impl Front {
     pub(crate) async fn read_keys(
         &self,

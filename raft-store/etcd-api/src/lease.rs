@@ -24,7 +24,7 @@ impl Front {
         Ok(self.authorized(request, |_, _| Ok(()), run).await?)
     }
 
-    /// Renews the leases of one stream, in the order in which they are asked for.
+    /// Serves one `LeaseKeepAlive` stream. It renews the requested leases in the order of the requests.
     pub(crate) fn keep_alive_stream<S>(
         &self,
         requests: S,

@@ -23,17 +23,18 @@ const READ_ONCE_BYTES: usize = 1024 * 1024;
 /// The number of response chunks that are buffered ahead of the client.
 const PIECES_AHEAD: usize = 1;
 
-/// A response of known length, delivered in chunks. The chunks end early if reading fails.
+/// The encoded response to a large range request. Its length is known in advance, and it is delivered in chunks. The chunks end early if
+/// reading from the store fails.
 pub(crate) struct Pieces {
     pub bytes: usize,
     pub pieces: mpsc::Receiver<Bytes>,
 }
 
-/// Computes the length of the range's response, and starts reading it.
+/// Computes the encoded length of the response to a long range request, and starts reading that response in chunks.
 ///
 /// # Errors
 ///
-/// The range cannot be read, or the response exceeds the maximum length of a message.
+/// Fails if the range cannot be read, or if the response exceeds the maximum length of a message.
 pub(crate) async fn respond(
     range: LongRange,
     header: Option<pb::ResponseHeader>,

@@ -252,7 +252,7 @@ pub(crate) fn complete(
     })
 }
 
-/// Splits a snapshot block into parts of the size that etcd uses.
+/// Splits a block of snapshot data into chunks of the size that etcd sends in one message.
 fn parts(block: Result<Bytes, store::Error>) -> Vec<Result<Bytes, store::Error>> {
     match block {
         Ok(block) => (0..block.len())

@@ -179,7 +179,7 @@ impl Metrics {
         ]
     }
 
-    /// Returns the number of started calls for each method.
+    /// Returns the index of each gRPC method, with the number of its calls that have started.
     pub fn calls_started(&self) -> impl Iterator<Item = (usize, u64)> {
         self.0.started.iter().map(get).enumerate()
     }

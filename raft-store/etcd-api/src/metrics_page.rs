@@ -15,7 +15,7 @@ pub(crate) fn render(front: &Front) -> String {
 }
 
 impl Front {
-    /// Adds the metrics of this member and its process to a page.
+    /// Adds the metrics of this member and its process to the `/metrics` page `out`.
     pub fn write_metrics(&self, out: &mut Page) {
         let mut registry = Registry::default();
         self.store.register_metrics(&mut registry);

@@ -11,7 +11,8 @@ use crate::front::Front;
 /// A client's position in the wait queue of an etcd lock or election.
 pub(crate) struct Ticket {
     pub key: Vec<u8>,
-    /// The create revision of the waiter's key. Earlier waiters have smaller revisions.
+    /// The create revision of a client's key in the queue of an etcd lock or election. Clients that joined the queue earlier have smaller
+    /// revisions.
     pub revision: i64,
     /// The store's revision at the time when a client joined the wait queue of a lock or an election. That is when the client's key in the
     /// queue was created, or was found to exist already.
@@ -23,7 +24,8 @@ pub(crate) struct Ticket {
     pub is_first: bool,
 }
 
-/// Replaces any status code but `Unavailable` with `Unknown` and keeps the message, because etcd's internal client loses the code too.
+/// Replaces any gRPC status code but `Unavailable` with `Unknown`, and keeps the message. etcd's Lock and Election services lose the code
+/// in the same way, because they call the store through an internal client.
 pub(crate) fn without_code(status: Status) -> Status {
     match status.code() {
         tonic::Code::Unavailable => status,
@@ -138,14 +140,15 @@ impl Front {
         }
     }
 
-    /// Returns the key of the first waiter in the queue, and the revision of the read.
+    /// Returns the key of the client that is first in the queue of the etcd lock or election under `prefix`. Also returns the store's
+    /// revision at the time of the read.
     pub(crate) async fn first(&self, prefix: &[u8]) -> Result<(Option<KeyValue>, i64), Status> {
         let request = oldest_key(prefix);
         let response = self.read_keys(request).await.map_err(without_code)?;
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
-    /// Deletes a waiter's key unconditionally, and returns the store's revision.
+    /// Removes a client from the queue of an etcd lock or election by deleting its key unconditionally. Returns the store's revision.
     pub(crate) async fn leave(&self, key: impl Into<bytes::Bytes>) -> Result<i64, Status> {
         let request = store::DeleteRangeRequest {
             range: KeyRange::single(key),
@@ -191,7 +194,7 @@ pub(crate) fn prefix_of(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// A guard that removes a waiter from the queue if the caller gives up before its turn.
+/// A guard that removes a client from the queue of an etcd lock or election if its call is cancelled before its turn.
 pub(crate) struct LeaveOnDrop {
     pub front: Front,
     pub key: Option<Vec<u8>>,

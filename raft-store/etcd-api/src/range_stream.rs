@@ -109,7 +109,8 @@ impl Reader {
         }
     }
 
-    /// Reads the current content of a whole range from a snapshot, which no compaction affects.
+    /// Streams the current content of a whole key range to the client, except for the last chunk, which it returns. It reads from a
+    /// snapshot of the store, so a compaction cannot interrupt it.
     async fn read_snapshot(&self, range: LongRange) -> Result<pb::RangeResponse, Status> {
         let (mut count, mut next) = (0, None);
         loop {

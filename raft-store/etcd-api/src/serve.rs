@@ -63,10 +63,10 @@ pub(crate) struct Service {
     pub front: Front,
     pub dispatch: Dispatch,
     pub offer: Endpoints,
-    /// The runtime on which slow work runs.
+    /// The tokio runtime for requests that may take long, so that they do not delay the threads that serve client connections.
     pub others: Handle,
     acceptor: Option<TlsAcceptor>,
-    /// The tasks of the calls that the services are handling.
+    /// Tracks the tasks that handle the gRPC calls in progress.
     calls: TaskTracker,
     /// Cancels the calls that are still running when the listener stops.
     over: CancellationToken,

@@ -31,7 +31,7 @@ const PREV_KV: u32 = 3;
 
 /// A watch response whose events are kept separately, so that their shared encoding can be reused.
 pub(crate) struct WatchReply {
-    /// All fields of the response except the events.
+    /// All fields of the watch response except its events.
     pub head: pb::WatchResponse,
     pub events: Vec<Arc<store::Event>>,
     /// Whether the watcher asked for the previous key-value pair in each event.

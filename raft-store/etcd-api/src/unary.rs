@@ -268,7 +268,7 @@ fn reads_ranges(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Runs `reply` on the runtime for slow work, so that the other calls on this thread need not wait for it.
+/// Runs the future `reply` on a separate tokio runtime for slow requests, so that the other gRPC calls on this thread need not wait for it.
 async fn elsewhere(
     service: &Service,
     reply: impl Future<Output = Result<Reply, Status>> + Send + 'static,
@@ -281,8 +281,8 @@ fn panicked() -> Status {
     Status::internal("the request handler panicked")
 }
 
-/// Handles a range request. A range that may take long is read on the runtime for slow work, so that the connection's other calls need not
-/// wait for it.
+/// Handles an etcd `Range` request. A range that may take long is read on a separate tokio runtime, so that the connection's other calls
+/// need not wait for it.
 async fn range(
     service: &Service,
     front: &Front,

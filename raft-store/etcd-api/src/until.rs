@@ -1,4 +1,5 @@
-//! Streams that an external event can end. They then end with an error, so that no client mistakes a partial stream for a complete one.
+//! Ends a gRPC response stream early when a given future completes. The stream then ends with an error, so that no client mistakes a
+//! partial stream for a complete one.
 
 use std::future::Future;
 

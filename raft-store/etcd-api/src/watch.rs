@@ -22,7 +22,7 @@ use crate::watcher::{Progress, Query, Target, start, watched_range};
 
 /// The number of responses of one stream that are buffered until the client reads them.
 const RESPONSE_QUEUE: usize = 16;
-/// The id that stands for all watchers of a stream.
+/// The `watch_id` of a progress notification that applies to all watchers of a watch stream.
 const ALL_WATCHERS: i64 = -1;
 /// The `watch_id` in a response that refers to no existing watcher.
 pub(crate) const NO_WATCHER: i64 = -1;
@@ -223,7 +223,8 @@ impl WatchStream {
         .await
     }
 
-    /// Sends one progress notification for all watchers if each of them has delivered everything, and nothing otherwise.
+    /// Answers a progress request on a watch stream. It sends one progress notification for all watchers if each of them has caught up with
+    /// the store, and otherwise sends nothing.
     async fn progress(&mut self) -> Option<()> {
         // What was acknowledged before the question is in the response: a client may compare the two.
         let asked_at = self.front.store.revision();

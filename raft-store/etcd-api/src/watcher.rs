@@ -17,7 +17,7 @@ use crate::watch::Responses;
 /// Minimum interval between progress notifications, as in etcd.
 const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When an idle watcher gets its next progress notification: with jitter, as in etcd.
+/// Returns the time at which the idle watcher `id` gets its next progress notification. As in etcd, the interval has some jitter.
 fn next_progress(front: &Front, id: i64) -> Instant {
     let interval = front.options.watch_progress_notify_interval;
     let interval = interval.max(LEAST_PROGRESS_INTERVAL);
@@ -37,7 +37,7 @@ pub(crate) struct Progress {
 /// A command from a watch stream to one of its watchers. With these commands the stream pauses all its watchers while it sends one progress
 /// notification for them, so that the notification is in order with their events.
 pub(crate) enum Query {
-    /// Pauses delivery, and requests the watcher's progress, which is `None` while the watcher has not caught up.
+    /// Makes a watcher pause its delivery of events and report its progress. The progress is `None` while the watcher has not caught up.
     Hold(oneshot::Sender<Option<Progress>>),
     /// Makes the watcher resume delivering events after a `Hold` has paused it.
     Resume,

@@ -11,7 +11,7 @@ use crate::Error;
 
 const MAGIC: u64 = 0xED0C_DAED;
 const VERSION: u64 = 2;
-/// The size of a page's header, of one of its elements, and of a bucket's header.
+/// The size in bytes of three structures in a bbolt file: a page header, a page element and a bucket header.
 const HEADER: usize = 16;
 /// The size of a meta page: the header, 56 bytes of fields, and their checksum.
 const META: usize = 80;
@@ -84,7 +84,7 @@ impl Database {
         })
     }
 
-    /// Returns the size in bytes up to the last page in use.
+    /// Returns the size of the bbolt database in bytes, up to the end of the last page in use.
     pub fn size(&self) -> u64 {
         self.pages * self.page_size
     }
@@ -133,7 +133,7 @@ impl Database {
 /// An iterator over the keys and values of a bucket. It ends after an error.
 pub struct Rows<'a> {
     database: &'a Database,
-    /// The pages from the root down to the current one, each with the index of its next element.
+    /// The pages of the bbolt B+tree from the root down to the page that is being read, each with the index of its next element.
     path: Vec<(Bytes, usize)>,
     /// The number of pages that may still be visited, which ends a traversal of pages that form a cycle.
     pages_left: u64,

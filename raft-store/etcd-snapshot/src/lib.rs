@@ -17,7 +17,7 @@ use xebec_proto::mvccpb::KeyValue;
 
 use bbolt::Database;
 
-/// The last version of etcd whose schema is known.
+/// The major and minor number of the newest etcd version whose snapshot format this crate can read.
 const NEWEST: (u32, u32) = (3, 7);
 /// The sector size in bytes. The size of a bbolt database is a multiple of it, so a snapshot file's length shows whether a checksum is
 /// appended to the database.
@@ -47,7 +47,7 @@ pub enum Error {
     Newer(String),
 }
 
-/// One entry of the history. For a deletion, only the key and `mod_revision` are set.
+/// One put or deletion in the history of an etcd snapshot. For a deletion, only the key and `mod_revision` are set.
 pub struct Change {
     pub is_deletion: bool,
     pub kv: KeyValue,
@@ -86,7 +86,7 @@ pub fn is_snapshot(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| bbolt::has_magic(&file))
 }
 
-/// An open snapshot.
+/// An etcd snapshot file that is open for reading.
 pub struct Snapshot {
     database: Database,
     buckets: BTreeMap<Bytes, Bytes>,
@@ -125,7 +125,8 @@ impl Snapshot {
         Ok(rows.transpose()?.into_iter().flatten())
     }
 
-    /// Returns the value of `key` in `bucket`, or an empty value if it is absent. It is meant for small buckets.
+    /// Returns the value of `key` in a bbolt bucket of an etcd snapshot, or an empty value if the key is absent. It reads the whole bucket,
+    /// so it is meant for small buckets.
     fn get(&self, bucket: &'static str, key: &str) -> Result<Bytes, Error> {
         let mut all: BTreeMap<_, _> = self.rows(bucket)?.collect::<Result<_, _>>()?;
         Ok(all.remove(key.as_bytes()).unwrap_or_default())
@@ -213,7 +214,7 @@ impl Snapshot {
 pub struct Latest {
     snapshot: Snapshot,
     pub revision: i64,
-    /// The position of each key's latest version in the sequence of changes.
+    /// For each key of an etcd snapshot, the position of its latest version among all changes in the snapshot's history.
     positions: HashSet<usize>,
 }
 
@@ -222,7 +223,7 @@ impl Latest {
         self.positions.len()
     }
 
-    /// Visits every key with its value.
+    /// Calls `visit` with each key that exists in an etcd snapshot, and with the key's latest value.
     pub fn read<E: From<Error>>(
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,

@@ -85,8 +85,9 @@ impl Reserve {
         }
     }
 
-    /// Releases reserved space for a write that found the disk full, so that `needed` is free. The reserve never shrinks below `kept`. If
-    /// `needed` already seems to be free, the write must be larger than that, so another `needed` bytes are released.
+    /// Frees part of the store's reserved disk space for a write that found the disk full, so that the disk has `needed` free. If the disk
+    /// already has that much, the write must be larger, so a further `needed` bytes are freed. The reserved space never shrinks below
+    /// `kept`.
     pub fn release(&self, needed: Amount, kept: Amount) {
         let free = Amount::free(&self.data_dir).unwrap_or(Amount::NONE);
         match needed.minus(free) {

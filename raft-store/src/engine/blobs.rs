@@ -55,7 +55,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Copies the live values to new blob files, in each column family for whose usage `is_due` returns true.
+    /// Garbage-collects RocksDB blob files by copying their live values to new files. A column family is collected only if `is_due` returns
+    /// true for its amounts of live and garbage bytes.
     pub fn collect_blobs(&self, is_due: impl Fn(BlobUsage) -> bool) -> Result<(), EngineError> {
         let _alone = self.collecting.lock();
         for family in FAMILIES {

@@ -12,8 +12,8 @@ use crate::{fault, limits, threads};
 /// simulation are small.
 const SIMULATED_BYTES: u64 = 200;
 
-/// Returns a reference to store in place of `row`, a row of `writes`. The reference points to the copy of the same value in the column
-/// family `rev`, so that the value is stored only once. Returns `None` unless the row is large enough to go into a RocksDB blob file.
+/// Returns a reference that can be stored instead of `row`, so that its value is stored only once. The reference points to the copy of that
+/// value that `writes` puts into the column family `rev`. Returns `None` unless `row` is large enough to go into a RocksDB blob file.
 pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
     let large = if threads::simulated() {
         SIMULATED_BYTES

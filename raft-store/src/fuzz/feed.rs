@@ -126,7 +126,7 @@ fn edit(data: &mut Vec<u8>, samples: &[Vec<u8>], random: &mut StdRng) {
     }
 }
 
-/// Replaces the digits at or after `at` with another number.
+/// Mutates a fuzz input: replaces the first run of digits at or after the offset `at` with a randomly chosen edge-case number.
 fn replace_number(data: &mut Vec<u8>, at: usize, random: &mut StdRng) {
     let is_digit = |byte: &u8| byte.is_ascii_digit();
     let Some(start) = data[at..].iter().position(is_digit) else {

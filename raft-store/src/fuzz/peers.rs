@@ -149,8 +149,8 @@ fn time_to_live(data: &[u8]) -> bool {
     true
 }
 
-/// Fuzzes the receiver of a snapshot with a sequence of calls, each a byte that selects the call followed by a body. Returns whether all
-/// calls were accepted.
+/// Fuzzes the code that receives a snapshot from another member. `data` is a sequence of calls. Each has one byte that selects `begin` or
+/// `chunk`, followed by the call's body. Returns whether all calls were accepted.
 fn incoming(data: &[u8]) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.expect("a runtime that needs nothing");

@@ -117,7 +117,7 @@ impl Blocks {
         &self.memory[whole]
     }
 
-    /// Discards the full blocks, and keeps only the last, partly filled one.
+    /// Drops the full disk blocks from the log's write buffer, and keeps only the last, partly filled block.
     fn keep_last(&mut self) {
         let full = self.len - self.len % BLOCK;
         let held = self.range(full..self.len);

@@ -46,7 +46,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Compresses the records, with `buffer` as working memory.
+    /// Compresses the queued Raft log records, using `buffer` as working memory.
     fn compress(&mut self, buffer: &mut Vec<u8>) {
         let mut at = 0;
         for queued in &mut self.records {
@@ -66,7 +66,7 @@ struct Queued {
     effect: Effect,
 }
 
-/// The effect that a record has on the log's in-memory positions once it is written.
+/// How the in-memory state of the Raft log must be updated once a record has been written to disk.
 enum Effect {
     None,
     Entry(u64),
@@ -76,7 +76,7 @@ enum Effect {
     Vote(Vote),
 }
 
-/// A waiter that is notified when all records queued before it are durable.
+/// A callback or channel that is notified once all Raft log records that were queued before it are durable.
 pub enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Other(oneshot::Sender<()>),
@@ -99,20 +99,21 @@ pub struct Shared {
     wake: Condvar,
     /// Wakes the flusher in a simulation, where it is a task instead of a thread.
     simulated_wake: tokio::sync::Notify,
-    /// The flusher's state. It is locked before the queue, so that batches are written in the order in which they were queued.
+    /// The state of the flusher, which writes the Raft log to disk. Lock it before the queue of log records, so that batches of records are
+    /// written in the order in which they were queued.
     pub(super) writer: Mutex<Option<Flusher>>,
     /// The highest Raft commit index that this process has written to the log and synced to disk.
     pub(super) durable_commit: AtomicU64,
     /// Whether records are compressed, which the data directory's format must allow.
     pub(super) compresses: AtomicBool,
     member: u64,
-    /// The newest vote on the disk.
+    /// The newest Raft vote that has been written to disk.
     written_vote: watch::Sender<Option<Vote>>,
     /// The moving average of the duration of a sync, or the duration of the last sync if that was longer, in microseconds.
     sync_micros: AtomicU64,
     /// Notified when enough segments have piled up that the state should be flushed and the log purged.
     checkpoint_due: Arc<tokio::sync::Notify>,
-    /// The disk of the member, once the member is running.
+    /// The tracker of free space on this member's disk. It is set once the member is running.
     pub disk: OnceLock<Arc<Disk>>,
     /// The first damage that a read of the log has encountered. It is stored here because openraft does not preserve the type of the errors
     /// that pass through it.
@@ -224,8 +225,8 @@ impl Shared {
         written
     }
 
-    /// Writes the queued records on the calling thread. If the disk is slow or may be full, or the flusher is busy, it leaves them to the
-    /// flusher.
+    /// Writes the queued Raft log records to disk on the calling thread. It leaves them to the flusher thread if the disk is slow or may be
+    /// full, or if that thread is already writing.
     pub fn flush_here(&self) {
         if self.disk.get().is_some_and(|disk| disk.refuses_writes()) {
             return self.wake();
@@ -239,7 +240,7 @@ impl Shared {
         }
     }
 
-    /// Wakes the flusher: something is queued.
+    /// Wakes the flusher thread, so that it writes the queued Raft log records to disk.
     pub fn wake(&self) {
         if threads::simulated() {
             return self.simulated_wake.notify_one();
@@ -288,7 +289,7 @@ pub struct Flusher {
     /// The number of a log segment that another program truncated while it was being written. It is remembered because the file's length no
     /// longer reveals the truncation once the segment has been written to its end.
     pub cut_short: Option<u64>,
-    /// The records that are being written. The allocation is reused.
+    /// The Raft log records that the flusher is currently writing. The buffer is reused for the next batch.
     pub batch: Queue,
     /// Working memory for compression.
     pub buffer: Vec<u8>,
@@ -317,7 +318,7 @@ pub fn start(shared: &Arc<Shared>, flusher: Flusher) -> io::Result<Option<JoinHa
     thread.spawn(body).map(Some)
 }
 
-/// The flusher's thread: runs until told to stop.
+/// The main loop of the flusher thread. It writes queued Raft log records to disk until it is told to stop.
 fn run(shared: &Shared) {
     loop {
         let stopping = {
@@ -339,7 +340,7 @@ fn run(shared: &Shared) {
 }
 
 impl Flusher {
-    /// Writes what is queued now, and notifies its waiters.
+    /// Writes the queued Raft log records to disk, and notifies the callers that wait for them. Exits the process if the write fails.
     fn flush_queued(&mut self, shared: &Shared) {
         if let Err(error) = self.try_flush_queued(shared) {
             end_after_write("writing the Raft log", &error);
@@ -479,7 +480,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// Returns the appender of the active segment if `len` more bytes fit, and otherwise that of a new segment.
+    /// Returns an appender for writing `len` more bytes to the Raft log. If they do not fit into the current segment file, that segment is
+    /// closed and a new one is started.
     fn permit_for(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut closing = Vec::new();
         let closing_len = Record::Closed.encode(&mut closing) as u64;

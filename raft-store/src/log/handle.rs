@@ -15,12 +15,12 @@ use super::storage::LogReader;
 use crate::damage::Damage;
 use crate::raft::{LogId, Payload, Vote};
 
-/// The data that distinguishes a log entry from any other. Its id alone does not, because a cluster that was rolled back reuses ids.
+/// Identifies a Raft log entry uniquely. The log id alone is not enough, because a cluster that was rolled back reuses log ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryMark {
     pub id: LogId,
-    /// The random number of the process that proposed the entry, and the entry's sequence number in that process. Both are zero for Raft's
-    /// own entries. `None` if the entry has been purged.
+    /// Identifies the proposal behind a log entry: a random id of the process that proposed it, and its sequence number within that
+    /// process. Both are zero for entries that Raft itself creates. It is `None` if the entry has been purged.
     pub origin: Option<(u64, u64)>,
 }
 
@@ -88,8 +88,8 @@ impl LogHandle {
         self.shared.damage.get()
     }
 
-    /// Like [`Self::mark`], returns the `EntryMark` that tells the log entry `id` apart from any other entry. It also works for an entry
-    /// that has been purged, whose mark then has only the id.
+    /// Returns the `EntryMark` that uniquely identifies the log entry `id`. Unlike [`Self::mark`], it also works for an entry that has been
+    /// purged, whose `EntryMark` then has only the id.
     pub fn mark_of(&self, id: LogId) -> EntryMark {
         self.mark(id.index)
             .filter(|mark| mark.id == id)

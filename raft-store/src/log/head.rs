@@ -38,7 +38,7 @@ pub fn is_unused(path: &Path) -> bool {
     })
 }
 
-/// Whether the log has never had a durable record.
+/// Returns whether the log directory has the marker file `empty.head`, which says that the log has never had a durable record.
 pub(super) fn is_marked_empty(directory: &Directory) -> bool {
     directory.path().join(EMPTY).exists()
 }
@@ -48,7 +48,8 @@ fn parse(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(number, 16).ok()?, length.parse().ok()?))
 }
 
-/// Updates the head marker to name `segment` as the newest segment with durable records.
+/// Records that `segment` is the newest log segment with durable records. That fact is stored in the name of an empty file, the head
+/// marker.
 pub fn set_head(directory: &Directory, segment: &Segment) -> io::Result<()> {
     let path = directory.path();
     let new = path.join(format!(

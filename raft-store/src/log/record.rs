@@ -18,7 +18,7 @@ const ALIGN: usize = 8;
 /// The magic number at the start of each record, which is also the format version of the framing.
 const MAGIC: u32 = 0x3152_4c58;
 const FORMAT: u8 = 1;
-/// The format of a record whose payload is compressed. Version 0.4 cannot read it.
+/// The format number in the header of a log record whose payload is compressed. Xebec 0.4 cannot read such a record.
 const COMPRESSED: u8 = 2;
 
 /// The content of a log record.
@@ -224,12 +224,13 @@ pub fn find_valid(segment_bytes: &Bytes, offset: usize, segment: u64) -> Vec<Fra
     found
 }
 
-/// Whether a record may begin with these bytes.
+/// Returns whether `magic` is the magic number with which every Raft log record begins.
 pub fn is_record(magic: [u8; 4]) -> bool {
     magic == MAGIC.to_le_bytes()
 }
 
-/// Decodes arbitrary bytes as the payload of each kind of record, and as a framed record. Returns whether any decoding succeeded.
+/// Fuzzes the decoder of Raft log records. It decodes `data` as the payload of each kind of record, and as a whole record with its header.
+/// Returns whether any of these attempts succeeded.
 pub fn decode_foreign(data: &Bytes) -> bool {
     let mut taken = false;
     for (kind, format) in (0..9).flat_map(|kind| [(kind, FORMAT), (kind, COMPRESSED)]) {

@@ -21,7 +21,7 @@ pub struct Recovered {
     pub torn_bytes: u64,
 }
 
-/// The newest segment, if it has no closing record.
+/// The newest segment of the Raft log, as recovery finds it if the segment does not end with a `Closed` record.
 pub struct Tail {
     number: u64,
     /// The offset at which the segment's valid records end.
@@ -146,7 +146,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Reads records until one is invalid. Returns whether the segment ended with its closing record.
+    /// Reads the records of one log segment until one is invalid. Returns whether the segment ended with a `Closed` record.
     fn run(&mut self) -> Result<bool, OpenError> {
         while let Some(framed) = Framed::at(&self.bytes, self.offset, self.number) {
             let (len, plain_len) = (framed.len, framed.plain_len());
@@ -200,8 +200,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Checks the data after the last valid record. Returns the number of bytes left by a torn write, or fails if the data proves
-    /// corruption.
+    /// Checks the data that follows the last valid record of a log segment. Returns the number of bytes that a torn write left there. Fails
+    /// if a later record shows that the invalid record was once durable, which means corruption.
     fn check_tail(&self) -> Result<u64, OpenError> {
         let leftovers = find_valid(&self.bytes, self.offset, self.number);
         if leftovers

@@ -132,7 +132,7 @@ mod tests {
         Offline::read(path, MEMBER).unwrap()
     }
 
-    /// Returns the log's bounds, and each of its entries with its uncompressed length.
+    /// Returns the metadata of a Raft log, such as its vote and last log id, and each of its entries with its uncompressed length.
     fn content(log: &Offline) -> (Bounds, Vec<(Entry, u32)>) {
         let mut entries = Vec::new();
         let mut keep = |entry: Entry| {

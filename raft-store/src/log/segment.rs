@@ -45,7 +45,7 @@ const WRITTEN_BACK: &str = "deleted.copy";
 const IN_MAKING: &str = "next.making";
 
 impl Directory {
-    /// Opens the directory, created if missing.
+    /// Opens the directory of the Raft log's segment files, and creates it if it is missing.
     pub fn open(path: PathBuf, segment_bytes: u64) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         let directory = Self {
@@ -88,7 +88,7 @@ impl Directory {
         Ok(!self.spares()?.is_empty())
     }
 
-    /// The segments' numbers, ascending.
+    /// Returns the numbers of the log's segment files, in ascending order.
     pub fn segments(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for name in self.names()? {

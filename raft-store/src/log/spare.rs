@@ -36,7 +36,8 @@ impl SpareMaker {
         self.write_bytes = (7 * self.write_bytes + bytes) / 8;
     }
 
-    /// Starts preparing a spare segment, unless one exists or is being prepared. Returns at once.
+    /// Starts creating the Raft log's next segment file in the background, unless such a spare file exists or is being created. Returns at
+    /// once.
     pub fn wake(&mut self) {
         let busy = self.making.as_ref().is_some_and(|it| !it.is_finished());
         // Without one, segments are shorter: that is all.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::limits;
 use crate::raft::{Entry, LogId, Vote};
 
-/// Where a record is stored.
+/// The position of a Raft log record on disk: its segment file, offset and length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub segment: u64,
@@ -23,11 +23,11 @@ pub struct State {
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
-    /// The log index of the entry at `positions[0]`.
+    /// The Raft log index of the first entry whose position on disk is recorded in `positions`.
     first: u64,
     /// The positions on disk of the entries that have been written.
     positions: VecDeque<Position>,
-    /// The log index of the entry at `cached[0]`. Every entry that is not written yet is cached.
+    /// The Raft log index of the first entry in the in-memory cache `cached`. Every entry that is not yet written to disk is in that cache.
     cached_from: u64,
     cached: VecDeque<(Entry, u32)>,
     cached_bytes: usize,
@@ -58,7 +58,7 @@ impl State {
         self.first + self.positions.len() as u64
     }
 
-    /// Evicts the oldest written entries while the cache is too large.
+    /// Evicts the oldest Raft log entries from the cache while it is too large. Entries that have not been written to disk yet are kept.
     pub fn evict(&mut self) {
         while self.cached_bytes > limits::LOG_CACHE_BYTES && self.cached_from < self.unwritten() {
             let Some((_, bytes)) = self.cached.pop_front() else {
@@ -88,7 +88,7 @@ impl State {
         self.positions.truncate(keep);
     }
 
-    /// Forgets entries up to `id`.
+    /// Removes the Raft log entries up to and including `id` from the log's in-memory state.
     pub fn purge(&mut self, id: LogId) {
         self.purged = self.purged.max(Some(id));
         self.last = self.last.max(Some(id));
@@ -114,7 +114,7 @@ impl State {
         self.positions.get(at as usize).copied()
     }
 
-    /// Returns the index of the last entry that is not in the newest `segments` segments.
+    /// Returns the index of the last Raft log entry that is stored before the newest `segments` segment files.
     pub fn last_before(&self, segments: u64) -> Option<u64> {
         let newest = self.positions.back()?.segment;
         let kept_from = (newest + 1).checked_sub(segments)?;
@@ -135,7 +135,8 @@ impl State {
         Some(self.first + at as u64)
     }
 
-    /// Returns the index at which a read of `start..end` must stop to return at most `bytes`, but at least one entry.
+    /// Shortens a read of the log entries `start..end` to at most `bytes` bytes, but at least one entry. Returns the new exclusive end
+    /// index.
     pub fn end_within(&self, start: u64, end: u64, bytes: usize) -> u64 {
         let mut left = bytes;
         for index in start..end {

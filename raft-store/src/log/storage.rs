@@ -158,7 +158,7 @@ impl Drop for LogStorage {
     }
 }
 
-/// Reads entries from memory, or from their segment.
+/// Reads Raft log entries from the in-memory cache, or else from the segment file that holds them.
 pub struct LogReader {
     shared: Arc<Shared>,
     directory: Directory,

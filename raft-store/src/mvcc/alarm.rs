@@ -35,8 +35,8 @@ impl Alarms {
         Ok(Self { on })
     }
 
-    /// Activates an alarm. The member clears an `automatic` alarm by itself once its cause is gone. An active alarm that an operator must
-    /// disarm stays that way, even if `automatic` is set.
+    /// Activates an etcd alarm. If `automatic` is set, the member clears the alarm by itself once its cause is gone. Otherwise an operator
+    /// must disarm it, even if it is later activated again as automatic.
     pub fn activate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) {
         let now = self
             .on

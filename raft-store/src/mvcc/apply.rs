@@ -29,7 +29,7 @@ pub struct Mvcc {
     pub auth: Arc<AuthRows>,
 }
 
-/// The effects of applying commands, apart from changed rows.
+/// The effects of applying Raft commands, such as watch events and lease changes. The writes to the storage engine are not included.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The watch events, in order. The events of one revision are adjacent.

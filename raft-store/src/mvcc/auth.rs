@@ -17,8 +17,8 @@ use crate::command::Command;
 const HEAD: &[u8] = b"auth";
 const ROWS: &[u8] = b"auth/";
 const ROWS_END: &[u8] = b"auth0";
-/// A special value for the auth version of a request, which normally names the version of the users and roles under which the request was
-/// authorized. This value marks a trusted caller that needs no authorization.
+/// The auth version that marks a request from a trusted caller, which needs no authorization. For other requests, the auth version says
+/// under which version of the users and roles they were authorized.
 pub const TRUSTED: u64 = u64::MAX;
 /// The format version of data directories and snapshots that contain etcd users and roles. Older releases, which would serve the data
 /// without authorization, cannot open this format.
@@ -30,7 +30,7 @@ pub const AUTH_FORMAT: u32 = 2;
 pub struct AuthRows {
     /// The version of the auth rows. It grows with every change, and is 0 in a store that never had any.
     pub version: u64,
-    /// Whether requests need authorization.
+    /// Whether etcd authentication is enabled, so that requests must be authorized.
     pub enabled: bool,
     pub rows: BTreeMap<Bytes, Bytes>,
 }
@@ -41,7 +41,7 @@ pub struct AuthRows {
 pub struct AuthChange {
     pub from_version: u64,
     pub enabled: bool,
-    /// The changed rows. A value of `None` deletes the row.
+    /// The changed rows of etcd's users and roles, as pairs of key and new value. A value of `None` deletes the row.
     pub rows: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -112,7 +112,7 @@ impl AuthRows {
     }
 
     /// Checks that a command was authorized under the current version of the users and roles, and returns the command to apply. A command
-    /// without such a version comes from a member that knew of no users or roles.
+    /// that names no such version was proposed by a member that knew of no users or roles.
     pub(crate) fn admit(&self, command: Command) -> Result<Command, Error> {
         match command {
             Command::Authorized { version, command } => self.check(version).map(|()| *command),

@@ -45,7 +45,7 @@ impl Cleaned {
         decode().map_err(EngineError::damaged(Family::Meta))
     }
 
-    /// Returns whether the cleanup is complete up to the compaction floor `floor`.
+    /// Returns whether the background removal of old key versions is complete up to the compaction revision `floor`.
     pub fn has_reached(&self, floor: i64) -> bool {
         self.floor >= floor
     }

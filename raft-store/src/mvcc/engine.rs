@@ -12,10 +12,10 @@ use crate::codec::DecodeError;
 use crate::damage::Damage;
 use crate::disk::WriteError;
 
-/// The column families.
+/// A column family of the store's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// Maps each key to its newest state.
+    /// The column family that maps each key to its newest version.
     Current,
     /// Maps a key and a revision to the version of the key at that revision, with the newest revision sorted first. It holds every
     /// deletion, but only some of the other versions.
@@ -25,7 +25,7 @@ pub enum Family {
     Rev,
     /// Holds the leases and the keys that are attached to them.
     Leases,
-    /// The store's own bookkeeping.
+    /// The column family that holds the store's own metadata, such as alarms, users and roles, and the progress of compaction.
     Meta,
 }
 
@@ -83,7 +83,7 @@ impl WriteError for EngineError {
 }
 
 impl EngineError {
-    /// Returns the damage that caused this error, or `None` if the stored data is not the cause.
+    /// Returns the data corruption that caused this error, or `None` if the stored data is not the cause.
     pub fn damage(&self) -> Option<Damage> {
         match self {
             Self::Io(_) | Self::DiskFull(_) => None,
@@ -103,7 +103,7 @@ impl EngineError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Next,
-    /// Continue at the first row whose key is not less than this one.
+    /// Makes a scan continue at the first row whose key is equal to or greater than the given key.
     Seek(Vec<u8>),
     Stop,
 }

@@ -10,15 +10,15 @@ use super::range::change;
 use super::record::{Change, Current, Version};
 use crate::codec::DecodeError;
 
-/// The interval, in versions of a key, at which the column family `kv` gets a row that marks the version's revision. A read of an old
-/// version therefore steps over fewer changes of the key than this.
+/// For one in this many versions of a key, the version's revision is indexed in the column family `kv`. A read of an old version starts
+/// from such an index row, so it steps over fewer than this many changes of the key.
 pub const VERSIONS_PER_MARK: i64 = if cfg!(test) { 3 } else { 16 };
 
-/// The maximum number of keys that a read at a past revision prefetches from the column family `kv`, which indexes deletions and some older
-/// versions, while it scans the newest versions in the column family `current`.
+/// The maximum number of keys whose history is prefetched at a time during a range read at a past revision. That history comes from the
+/// column family `kv`, which indexes deletions and some older versions.
 const MARKS_AHEAD: usize = if cfg!(test) { 2 } else { 1_000 };
 
-/// The number of rows of one key that a scan skips one by one before it uses a seek.
+/// How many older versions of a key a scan steps over one by one, before it seeks to the next key instead.
 const STEPS_BEFORE_SEEK: u32 = 8;
 
 /// Returns whether a put that gives a key this version number also writes a marker row to the column family `kv`. Such rows shorten reads
@@ -32,8 +32,8 @@ pub fn is_marked(version: i64) -> bool {
 pub enum Past<'a> {
     /// The key has not changed since the requested revision. The bytes are its row in the column family `current`.
     Still(&'a [u8]),
-    /// The key has changed since the requested revision. The field is the revision of one of those later changes. The requested state is
-    /// found by following the key's history backwards from that change.
+    /// The key has changed since the past revision that a read asks for. The field is the revision of one of those later changes. The key's
+    /// earlier state is found by following its history backwards from that change.
     Before(Revision),
 }
 
@@ -88,8 +88,8 @@ fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, Engine
     Ok(later.create_revision <= revision)
 }
 
-/// Returns the newest change of a key whose revision is at most `revision`, with the revision of that change. The search starts at the
-/// key's change at `later` and follows the links to previous changes.
+/// Finds the version of a key that was current at `revision`. It starts at the key's change at `later`, and follows the links to previous
+/// changes. Returns the change that wrote that version, with its revision.
 pub fn before(
     view: &dyn Read,
     later: Revision,
@@ -153,11 +153,10 @@ struct Mark {
 /// A callback that receives a key, its row in the column family `current` if it has one, and its retained `Mark`s, newest first.
 type VisitKey<'a> = dyn FnMut(&[u8], Option<&[u8]>, &[Mark]) -> Result<(), EngineError> + 'a;
 
-/// Visits, in order, the keys in `[start, end)` that exist or for which `keep` retains a `Mark`, which is the record of one version or
-/// deletion of a key.
+/// Scans the keys in `[start, end)` in order, together with their `Mark`s. A mark records one version or one deletion of a key.
 ///
-/// `keep` is called with the marks of each key, newest first, until it returns false. It adds the marks that it needs to the vector, which
-/// is then passed to `visit`.
+/// `keep` selects the marks. It is called with each mark of a key, newest first, until it returns false, and adds those that it needs to
+/// the vector. `visit` then gets the key and that vector, if the key exists or the vector is not empty.
 fn each_key(
     view: &dyn Read,
     start: &[u8],

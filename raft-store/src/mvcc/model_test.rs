@@ -347,7 +347,7 @@ fn check_reads(member: &Member, model: &Model) {
     }
 }
 
-/// Asserts that the events transform each of the model's states into the next.
+/// Asserts that replaying the watch events reproduces the reference model's state at each revision.
 fn check_events(events: &[std::sync::Arc<Event>], model: &Model) {
     let mut state = model.at(1).clone();
     let mut at = 1;

@@ -18,7 +18,7 @@ use crate::{
     Error, KeyRange, KeyValue, RangeEnd, RangeRequest, RangeResponse, SortOrder, SortTarget, limits,
 };
 
-/// Executes a range request; `horizon` says which revisions the view holds.
+/// Executes a range request on `view`. `horizon` gives the newest and the compacted revision of `view`.
 pub fn range(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -54,7 +54,7 @@ pub fn measure(
     scan(view, horizon, request, found, left).map(drop)
 }
 
-/// Returns whether the response is simply the current content of the range, in key order.
+/// Returns whether `request` asks for the current content of a key range in ascending key order, without a limit, filters or `count_only`.
 pub fn is_plain(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.range.end != RangeEnd::Single
         && !is_historical(horizon, request)
@@ -137,7 +137,7 @@ pub fn known_range(
 /// The rows that a range request asks for, read in advance and still in the storage engine's encoding.
 pub enum PrefetchedRows {
     One(Option<Bytes>),
-    /// Several rows with their keys, in key order.
+    /// The prefetched rows of a key range, as pairs of key and row in key order.
     Many(Vec<(Bytes, Bytes)>),
 }
 
@@ -172,7 +172,7 @@ pub fn read_few(
 }
 
 impl PrefetchedRows {
-    /// Builds the response to the request that these rows were read for.
+    /// Builds the response to the range request `request` from these rows, which were prefetched for it.
     pub fn respond(
         &self,
         horizon: RevisionBounds,
@@ -271,12 +271,13 @@ struct Collector {
     room: BytesMut,
     kvs: Vec<KeyValue>,
     count: i64,
-    /// The maximum number of keys to keep. It is one more than the request's limit, to detect that there are more.
+    /// The maximum number of keys to collect for a range response. It is one more than the request's limit, which reveals whether the range
+    /// has more keys.
     keep: usize,
     values: bool,
-    /// Whether the collector copies the keys into the result. If `false`, it only counts them.
+    /// Whether the scanned keys and values are copied into the range response. If `false`, the response is only being measured.
     copies: bool,
-    /// The remaining budget for the bytes that the scan reads and keeps.
+    /// How many more bytes the range read may scan, and how many more it may add to its response.
     left: ReadBudget,
 }
 
@@ -323,8 +324,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Adds the key and value of a `current` row to the result, as copies. If the collector only counts, it charges the row to the read
-    /// budget without copying it.
+    /// Copies a key and its value, from `row` of the column family `current`, into the response to a range request. If the response is only
+    /// being measured, their size is charged to the read budget and nothing is copied.
     fn copy_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), EngineError> {
         let (mut head, at) =
             Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;

@@ -5,7 +5,8 @@
 
 use crate::{KeyValue, limits};
 
-/// The remaining number of bytes that may be scanned, and that may be kept for the response. The default is no limit.
+/// A limit on the reads of one request: how many more bytes it may scan, and how many more it may add to its response. The default is no
+/// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBudget {
     /// The number of bytes that the transaction may still add to its response.
@@ -66,12 +67,12 @@ impl ReadBudget {
         take(&mut self.keeps, OVERHEAD + bytes, &mut self.exceeded);
     }
 
-    /// Returns whether the budget has been exceeded.
+    /// Returns whether a request has scanned or returned more bytes than this read budget allows.
     pub fn is_exceeded(&self) -> bool {
         self.exceeded
     }
 
-    /// Returns the size of the response so far, in bytes.
+    /// Returns how many bytes a transaction has added to its response so far.
     pub fn kept(&self) -> usize {
         limits::MAX_TXN_RESPONSE_BYTES.saturating_sub(self.keeps)
     }

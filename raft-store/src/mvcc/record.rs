@@ -41,7 +41,8 @@ impl Current {
         Ok(head)
     }
 
-    /// Decodes all fields except the value, and also returns the offset in `raw` at which the value begins.
+    /// Decodes the revisions, version and lease from the stored row `raw` of a key, without copying the value. Also returns the offset in
+    /// `raw` at which the value begins.
     pub fn decode_head(raw: &[u8]) -> Result<(Self, usize), DecodeError> {
         let Some((&FORMAT, mut rest)) = raw.split_first() else {
             return Err(DecodeError("unknown record format"));

@@ -20,7 +20,7 @@ use crate::limits;
 #[derive(Debug)]
 enum Row {
     Is(Bytes),
-    /// The key has no row.
+    /// The row cache knows that the key does not exist in the store.
     Absent,
     /// The cache knows nothing about this key. The slot exists only to mark the end of a cached range.
     Unknown,
@@ -41,11 +41,12 @@ struct Slot {
 #[derive(Debug)]
 pub struct Rows {
     slots: BTreeMap<Bytes, Slot>,
-    /// The total size of all slots, in bytes.
+    /// The total size of all entries of the row cache, in bytes.
     bytes: usize,
     /// The key that the eviction sweep over the cached rows has reached. The next eviction continues from there.
     hand: Bytes,
-    /// Fingerprints of the ranges that were requested and not cached. Only a range that is requested again is worth caching.
+    /// The fingerprints of key ranges that were read recently but not put into the row cache. A range is worth caching only if it is read a
+    /// second time.
     asked: Vec<u32>,
 }
 
@@ -130,7 +131,7 @@ impl Rows {
         Ok(joined)
     }
 
-    /// Updates the cache with a batch that is written to the engine.
+    /// Updates the row cache with `writes`, a batch that is being written to the storage engine.
     pub fn note(&mut self, writes: &WriteSet) {
         for (key, change) in writes.family(Family::Current) {
             let row = change.clone().map_or(Row::Absent, Row::of);
@@ -170,8 +171,8 @@ impl Rows {
         self.evict();
     }
 
-    /// Returns whether the rows of an uncached range, of `size` bytes in total, should be cached: at once if nothing must be evicted for
-    /// them, and otherwise only when the range is requested again.
+    /// Returns whether a key range whose rows total `size` bytes should be added to the row cache. It is added at once if it fits without
+    /// evicting anything, and otherwise only when it is requested a second time.
     pub fn wants(&mut self, start: &[u8], end: Option<&[u8]>, size: usize) -> bool {
         if self.bytes + size <= limits::KNOWN_ROWS_BYTES {
             return true;
@@ -182,7 +183,8 @@ impl Rows {
         std::mem::replace(&mut self.asked[at], mark) == mark
     }
 
-    /// Caches all rows of `[start, end)`. They must be in order, and reflect the last batch that was passed to the cache.
+    /// Puts `rows` into the row cache as the complete content of the key range `[start, end)`. They must be in key order, and must reflect
+    /// the last write batch that was applied to the cache.
     pub fn fill(&mut self, start: &[u8], end: Option<&[u8]>, rows: &[(Bytes, Bytes)]) {
         if end.is_some_and(|end| end <= start) {
             return;
@@ -323,8 +325,8 @@ mod tests {
         rows
     }
 
-    /// Writes and reads at random, and asserts that every cache hit matches the engine. Returns the number of reads that the cache
-    /// answered.
+    /// Makes random writes and reads, and asserts that every hit in the row cache matches the storage engine. Returns the number of reads
+    /// that the cache answered.
     fn agrees(seed: u64, keys: u16, row_bytes: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let (mut engine, mut rows) = (MemoryEngine::default(), Rows::default());

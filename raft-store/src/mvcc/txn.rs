@@ -255,7 +255,8 @@ impl<'a, 'e> Write<'a, 'e> {
         })
     }
 
-    /// Reads a range for the response. Reads nothing if no response is wanted, or if the response has become too large.
+    /// Executes a range operation of a transaction, and charges it to the read budget `left`. Reads nothing if no caller waits for the
+    /// response (`left` is `None`), or if the budget is exceeded.
     fn read(
         &self,
         request: &RangeRequest,

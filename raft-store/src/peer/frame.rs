@@ -26,7 +26,7 @@ pub enum Kind {
     SnapshotEnd = 14,
     Ping = 15,
     HashKv = 16,
-    /// The response to the call of the same number.
+    /// The response to a call from another member. The frame has the same call number as that call's request.
     Reply = 128,
     /// A response that reports that a call failed. The frame has the same call number as that call's request.
     Failure = 129,
@@ -62,7 +62,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     pub kind: Kind,
-    /// The call number, which the caller chooses and the response repeats.
+    /// The number that matches a response to its request on a peer connection. The caller chooses it, and the response repeats it.
     pub number: u64,
     pub body: Bytes,
 }

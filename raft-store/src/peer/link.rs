@@ -23,7 +23,7 @@ use crate::metrics::{Metrics, PeerMetrics};
 use crate::raft::Membership;
 use crate::{Error, limits};
 
-/// Why a call was not answered.
+/// The reason why a call to another member failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
     #[error("the member has no known address")]
@@ -73,7 +73,7 @@ impl PeerError {
 pub struct Peers {
     pub me: LocalMember,
     network: Arc<dyn PeerNetwork>,
-    /// Where the connections' tasks run.
+    /// The tokio runtime on which the tasks of the connections to other members run.
     runtime: tokio::runtime::Handle,
     pub timers: Timers,
     metrics: Metrics,
@@ -169,7 +169,8 @@ impl Peers {
         rejected.insert(caller, rejection.clone()).as_ref() != Some(rejection)
     }
 
-    /// Returns the link to the member `id`.
+    /// Returns the link to the member `id`, which holds that member's addresses and the connections to it. The link is created on first
+    /// use.
     pub fn link(&self, id: u64) -> Arc<Link> {
         let mut links = self.links.lock();
         let link = links.entry(id).or_insert_with(|| {
@@ -229,7 +230,7 @@ pub async fn introduce(
     }
 }
 
-/// The link to one other member.
+/// This member's link to one peer: the peer's addresses, the connections to it, and its measured round-trip time.
 pub struct Link {
     pub id: u64,
     me: LocalMember,
@@ -238,7 +239,8 @@ pub struct Link {
     pub timers: Timers,
     metrics: Metrics,
     state: Mutex<State>,
-    /// The newest read index that the member at the other end of this link was told to wait for before it serves a read.
+    /// The newest read index that has been sent to this peer. The peer must apply the log up to that index before it serves a linearizable
+    /// read.
     pub asked: watch::Sender<u64>,
     /// When the member last responded to a heartbeat.
     responded: Mutex<Option<Instant>>,
@@ -247,7 +249,8 @@ pub struct Link {
 
 type Dialed = Result<Arc<Connection>, PeerError>;
 
-/// One of the two connections to a member. On a slow link, heartbeats and votes must not wait behind entries.
+/// Selects one of the two connections to another member. Heartbeats and votes have their own connection, so that they do not wait behind
+/// log entries on a slow network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     Control,
@@ -265,10 +268,10 @@ struct State {
     urls: Vec<String>,
     incarnation: u64,
     lanes: [LaneState; 2],
-    /// All connections in use, and the address of each.
+    /// All connections to this peer that are in use, each with the URL that was dialed.
     connections: Vec<(String, Weak<Connection>)>,
     round_trips: VecDeque<Duration>,
-    /// The last failure that was logged, so that each failure is logged only once.
+    /// The last connection failure to this peer that was logged. It is kept so that a repeated failure is logged only once.
     told: String,
     first_dial: Option<tokio::time::Instant>,
 }
@@ -294,7 +297,7 @@ impl Link {
         self.state.lock().round_trips.iter().min().copied()
     }
 
-    /// Records how long a probe took.
+    /// Records the duration of a probe of this peer as a sample of the round-trip time.
     pub fn note_probe(&self, took: Duration) {
         let samples = &mut self.state.lock().round_trips;
         samples.push_front(took);
@@ -443,7 +446,7 @@ impl Link {
         *self.responded.lock() = Some(Instant::now());
     }
 
-    /// Returns the time when the member last responded to a call whose round trip was recorded.
+    /// Returns when the peer last responded to a call that was used to measure the round-trip time.
     pub fn last_response(&self) -> Option<Instant> {
         *self.responded.lock()
     }

@@ -16,7 +16,7 @@ use crate::limits;
 pub struct ProgressReader<R> {
     read: R,
     out: mpsc::Sender<Frame>,
-    /// When the current frame began to arrive, or its progress was last reported.
+    /// When the current frame from a peer began to arrive, or when the peer was last told that the frame is still arriving.
     since: Option<Instant>,
 }
 

@@ -32,12 +32,12 @@ pub struct Appends<S> {
     /// the last attempt failed.
     connection: Option<Arc<Connection>>,
     input: S,
-    /// Whether the input stream may yield more requests.
+    /// Whether the stream of AppendEntries requests from openraft may yield more requests.
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
-    /// An append request that only announces a new commit index, and that has not been sent because no client is waiting for it. The next
-    /// request is sent in its place, and the follower's response to that request is used as the response to both.
+    /// A delayed append request that only announces a new commit index. It has not been sent because no client is waiting for it. If
+    /// another request follows, only that one is sent, and the follower's response answers both.
     held: Option<Request>,
     /// The deadline for sending the request in `held`, which only tells the follower a new commit index and is delayed in case new entries
     /// can carry that index.
@@ -64,12 +64,14 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// Sends the input requests and returns the stream of their responses, which ends with the first unsuccessful response.
+    /// Sends the AppendEntries requests from the input stream to the follower, and returns the stream of its responses. That stream ends
+    /// after the first unsuccessful response.
     pub fn responses(self) -> impl Stream<Item = Appended> {
         stream::unfold(Some(self), |appends| async { appends?.next().await })
     }
 
-    /// Returns the next response, together with `self` unless that response was the last.
+    /// Sends AppendEntries requests to the follower until its next response arrives, and returns that response. Also returns `self`, unless
+    /// the response was unsuccessful and so ends the stream.
     async fn next(mut self) -> Option<(Appended, Option<Self>)> {
         loop {
             let request = tokio::select! {
@@ -104,8 +106,8 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// Returns the request if it must be sent now. Otherwise it holds the request back to be sent later, and returns `None`. In both cases,
-    /// a commit notification that was already being held back is dropped, since this request supersedes it.
+    /// Returns the AppendEntries `request` if it must be sent now. A request that only announces a commit index for which no client waits
+    /// is delayed instead, and `None` is returned. In both cases any earlier delayed request is dropped, because this one supersedes it.
     fn unless_it_can_wait(&mut self, request: Request) -> Option<Request> {
         self.held = None;
         let asked = *self.asked.borrow_and_update();

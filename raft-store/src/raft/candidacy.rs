@@ -18,7 +18,7 @@ use crate::limits;
 
 /// The operations on the Raft log that the handling of elections needs: storing a vote on disk, and reporting how long a sync takes.
 pub trait Votes: Send + Sync {
-    /// Starts making the vote durable, if it is higher than all earlier votes.
+    /// Starts writing `vote` to disk, if it is higher than all earlier votes.
     fn promise(&self, vote: Vote);
     /// Returns the recent duration of a log sync.
     fn sync_time(&self) -> Duration;

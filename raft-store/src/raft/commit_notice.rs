@@ -14,7 +14,7 @@ pub struct Notices {
     /// The commit index that the follower was last notified of. It is `None` until the first notification, when the leader cannot know
     /// which index the follower is waiting for.
     told: Option<u64>,
-    /// The indexes of the entries that carry writes of the follower's own clients, and that the follower does not yet know to be committed.
+    /// The indexes of the log entries that this follower proposed for its clients, and that it does not yet know to be committed.
     own: VecDeque<u64>,
 }
 

@@ -84,7 +84,8 @@ pub fn compare(
     diverged.or(reverted)
 }
 
-/// Returns whether no single log can hold both entries, given that terms never decrease along a log.
+/// Returns whether the log ids `committed` and `other` cannot belong to the same Raft log, because the term would have to decrease along
+/// that log.
 pub fn contradicts(committed: LogId, other: LogId) -> bool {
     let (term, other_term) = (committed.leader_id.term, other.leader_id.term);
     let impossible = (other.index <= committed.index && other_term > term)

@@ -28,8 +28,8 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// The number of times that a probe or pre-vote is retried within one heartbeat interval, because followers notice the loss of the leader
-/// at slightly different times.
+/// How many times per heartbeat interval a follower retries its probe of a lost leader, or its pre-vote. Retries are needed because the
+/// followers notice the loss of the leader at slightly different times.
 const ATTEMPTS_PER_HEARTBEAT: u32 = 10;
 
 /// The last contact with a leader: the openraft `Vote` that identifies the leader and its term, and the time when this member last heard
@@ -44,8 +44,8 @@ pub struct Failover {
     heartbeat: Duration,
     election: Arc<Election>,
     closed: Notify,
-    /// This member's last contact with the leader, recorded when the leader's process was found to have ended. The record no longer applies
-    /// once there is a later contact, with that leader or another one.
+    /// Set when the leader's process is found to have ended. It holds this member's last contact with that leader, and no longer applies
+    /// once any leader has been heard from again.
     lost: Mutex<Option<Contact>>,
 }
 

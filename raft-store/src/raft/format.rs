@@ -17,7 +17,7 @@ const RETRY: Duration = Duration::from_secs(60);
 
 pub struct FormatUpgrade {
     pub data_dir: Arc<DataDir>,
-    /// How long all members must have been able to read the newest format before the directory is upgraded to it.
+    /// The delay before the data directory is upgraded to the newest format. It counts from when all members are able to read that format.
     pub delay: Duration,
 }
 

@@ -33,7 +33,8 @@ pub enum Digest {
         compacted: i64,
         hash: u32,
     },
-    /// The member has applied the same log entries, but its store is at an earlier revision than the one whose hash was requested.
+    /// The member could not compute the requested hash. It has applied the same log entries as the caller, but its store has not reached
+    /// the requested revision.
     FewerRevisions,
 }
 
@@ -114,9 +115,9 @@ impl HashCheck {
         }
     }
 
-    /// Waits until a comparison of the members' data hashes that ended in a disagreement is worth repeating. That is the case if the
-    /// disagreement still exists, and a voter has been added or removed or its reachability has changed. `voters` holds the id of each
-    /// voter at the last comparison, and whether it responded. No member gets a copy of the data until the disagreement is resolved.
+    /// Waits until it is worth comparing the members' data hashes again after they disagreed. That is when they still disagree, and a voter
+    /// has been added or removed or its reachability has changed. `voters` holds the id of each voter at the last comparison, and whether
+    /// it responded. No member gets a copy of the data until the disagreement is resolved.
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;
@@ -128,7 +129,7 @@ impl HashCheck {
         }
     }
 
-    /// Compares this member's hash with those of the voters, and returns whether a majority confirms its data.
+    /// Compares the hash of this member's data with the hashes of the voters, and returns whether a majority agrees with it.
     async fn check(&self) -> bool {
         let (own, view) = (&self.prober.integrity, self.view.load_full());
         let revision = view.horizon.revision;

@@ -34,8 +34,8 @@ pub struct Integrity {
     pub hash_mismatch: AtomicBool,
     /// The damage that was found in this member's stored state, if any. The member keeps running with this damage until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
-    /// The last entry that was committed when a leader found that this member's data had been rolled back. This member supports no
-    /// candidate for leader whose log ends before that entry.
+    /// If a leader has found that this member lost log entries, the last entry that the cluster had committed at that time. This member
+    /// supports no candidate for leader whose log ends before that entry.
     known_committed: Mutex<Option<LogId>>,
     /// Whether the first comparison of this member's data hash with those of the other members has finished without stopping this member.
     pub verified: watch::Sender<bool>,

@@ -18,8 +18,8 @@ use crate::{Error, Leadership};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Flushes the state machine to disk and purges the Raft log whenever `due` signals that the log has grown enough. The log is purged only
-/// up to the entry whose index `kept` returns, and only of entries that the flushed state already includes.
+/// Flushes the state machine to disk and purges the Raft log whenever `due` signals that the log has grown enough. An entry is purged only
+/// if the flushed state includes it and its index is at most the one that `kept` returns.
 pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
     let mut metrics = raft.data_metrics();
     loop {

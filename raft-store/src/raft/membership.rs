@@ -38,7 +38,7 @@ pub enum Change {
     Promote {
         id: u64,
     },
-    /// A member that has started records its name, its client URLs and any new peer URLs in the cluster's membership.
+    /// The membership change with which a member that has started announces its name, its client URLs and any new peer URLs.
     Publish {
         id: u64,
         name: String,
@@ -144,8 +144,8 @@ impl Change {
         }
     }
 
-    /// Returns whether a leader with these `members` would reject this membership change because it has already been made. That applies
-    /// only to removing a member that is gone and to promoting a member that is not a learner. All other changes are idempotent.
+    /// Returns whether this membership change is already reflected in `members`, and the leader would therefore reject a repetition. That
+    /// applies only to removing a member that is gone and to promoting a member that is not a learner. All other changes are idempotent.
     pub fn is_refused_as_made(&self, members: &[Member]) -> bool {
         let find = |id: &u64| members.iter().find(|member| member.id == *id);
         match self {

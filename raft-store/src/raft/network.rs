@@ -41,7 +41,7 @@ pub struct Network {
     pub verifier: Arc<Verifier>,
 }
 
-/// The client for one peer.
+/// openraft's network client for one other member.
 pub struct Peer {
     peers: Arc<Peers>,
     candidacy: Arc<Candidacy>,
@@ -81,8 +81,9 @@ struct CallerAndTarget {
 }
 
 impl CallerAndTarget {
-    /// Converts the `vote` in the target member's response into the vote to pass to Raft. A vote for the calling member in a term later
-    /// than `term`, the term of its request, becomes a vote for the target. Any other vote is unchanged.
+    /// Adjusts the `vote` in a peer's response before it is passed to openraft. If the peer reports a vote for this member in a term later
+    /// than `term`, the term of the request, it is changed into a vote for the peer. openraft would otherwise treat it as this member's own
+    /// candidacy. Any other vote is unchanged.
     fn vote(self, vote: Vote, term: u64) -> Vote {
         reported_vote(vote, self.from, term, self.to)
     }

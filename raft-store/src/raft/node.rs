@@ -58,12 +58,12 @@ pub struct Storage {
     pub state_machine: StateMachine,
 }
 
-/// The components of a member other than its storage.
+/// Everything that a member's Raft thread needs at its start, except for the log and the state machine.
 pub struct Parts {
     pub config: Config,
     pub options: Options,
     pub me: LocalMember,
-    /// The initial members of a new cluster, if this member is one of them.
+    /// The members with which a new cluster is bootstrapped. It is set only if this member is one of them.
     pub initial_members: Option<BTreeMap<u64, MemberInfo>>,
     pub network: Arc<dyn PeerNetwork>,
     /// The directory in which snapshots from other members are received.

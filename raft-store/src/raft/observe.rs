@@ -142,9 +142,11 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
     }
 }
 
-/// Publishes the current leader. This member counts as leader once it has applied an entry of its own term. A leader that no quorum has
-/// answered for two election timeouts reports no leader, because another member may lead by now. So does a follower that has not heard from
-/// its leader for that long, although Raft keeps naming that leader until there is another.
+/// Keeps `leadership` updated with the current Raft leader.
+///
+/// This member is reported as the leader only once it has applied an entry of its own term. No leader is reported if a leader has not heard
+/// from a quorum for two election timeouts, because another member may lead by now. The same holds if a follower has not heard from its
+/// leader for that long, although Raft keeps naming that leader until there is another.
 pub async fn watch_leadership(
     prober: &Prober,
     applied_term: &mut watch::Receiver<u64>,

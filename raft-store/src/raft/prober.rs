@@ -33,7 +33,7 @@ pub struct Prober {
 #[derive(Default)]
 struct Probed {
     responds: bool,
-    /// When the last probe failed.
+    /// The time at which a probe of this peer last failed.
     failed: Option<Instant>,
     /// The member's last response to a probe, which describes its state. It is empty if the member runs Xebec 0.3.
     report: Report,
@@ -42,10 +42,11 @@ struct Probed {
     /// A committed log index that the probed member has not applied yet, and the time at which that was first observed.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
-    /// The cluster's commit index at the time of the last probe of this member, or `None` if the member did not respond to that probe. The
-    /// next probe checks whether the member has applied the log up to this index.
+    /// The cluster's commit index at the time when the peer was last probed, or `None` if the peer did not respond. The next probe checks
+    /// whether the peer has applied the log up to this index.
     committed_before: Option<u64>,
-    /// Whether the other member has applied all entries that were committed at the time of the probe before the latest one.
+    /// Whether the peer is keeping up with the log. That is the case if, at its latest probe, it had applied all entries that were
+    /// committed one probe earlier.
     keeps_up: bool,
 }
 
@@ -202,7 +203,8 @@ impl Prober {
             .unwrap_or_default()
     }
 
-    /// Whether the other voters could repair this member now.
+    /// Returns whether this member's data could be repaired from the other voters now, or only later. It needs a healthy majority without
+    /// this member.
     pub fn prospect_of_repair(&self) -> Prospect {
         let (voters, members) = (Vec::from_iter(self.raft.voter_ids()), self.members.lock());
         let others = voters.iter().filter(|id| **id != self.peers.me.member);
@@ -240,7 +242,7 @@ impl Prober {
         ids.contains(&me) && ids.iter().all(reads)
     }
 
-    /// Each voter, and whether it responds.
+    /// Returns the member id of each voter, and whether it responds to this member's probes.
     pub fn voters(&self) -> Vec<(u64, bool)> {
         let (voters, members) = (Vec::from_iter(self.raft.voter_ids()), self.members.lock());
         let responds = |id| (id, members.get(&id).is_some_and(|member| member.responds));

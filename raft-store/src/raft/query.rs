@@ -47,9 +47,10 @@ pub enum Query {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RepairOrder {
     pub vote: Vote,
-    /// The id of the leader's last log entry. Every entry that the member has acknowledged and that is still valid is at or before it.
+    /// The id of the leader's last log entry, which the repaired member must reach before its repair is complete. It covers every entry
+    /// that the member had acknowledged and that is still valid.
     pub goal: Option<LogId>,
-    /// Whether the member's old data holds an entry that contradicts the leader's history.
+    /// Whether the data that the repair will replace holds a log entry that contradicts the leader's log.
     #[serde(default)]
     pub diverged: bool,
 }
@@ -75,11 +76,12 @@ pub struct Report {
     #[serde(default)]
     pub format: u32,
     pub repairs: Vec<Repair>,
-    /// The log id of the committed membership, and the caller's peer URLs in that membership.
+    /// The log id of the committed membership, and the peer URLs that this membership lists for the member that sent the probe.
     pub caller_urls: Option<(LogId, Vec<String>)>,
 }
 
-/// A log index that a member has stored durably. The member's log cannot end below this index until the member is repaired again.
+/// A log index that a member has reported as durable on its disk. Its log must not end before this index, unless a repair has replaced its
+/// data since.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Durable {
     pub repair_number: u64,

@@ -26,8 +26,8 @@ pub fn has_spare_voter(raft: &Raft) -> bool {
     raft.voter_ids().count() > 2
 }
 
-/// Returns whether the other members have yet to commit this member's new address. They must commit it without this member's vote, because
-/// this member's former process may still be voting somewhere that the leader cannot see.
+/// Returns whether a change of the peer URLs of `member` is in the log but not yet committed. The other members must commit it without that
+/// member's vote, because its former process may still be voting somewhere that the leader cannot see.
 pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     let metrics = raft.server_metrics().borrow_watched().clone();
     let urls = |members: &StoredMembership| {
@@ -40,7 +40,8 @@ pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     has_spare_voter(raft) && committed.is_some() && committed != urls(&metrics.membership_config)
 }
 
-/// Returns whether this process has other peer URLs than those that the cluster has registered for its member.
+/// Returns whether this process's peer URLs differ from those that the cluster has registered for its member id. It is always false if the
+/// member may not change its URLs by itself.
 fn is_displaced(prober: &Prober) -> bool {
     let own = &prober.integrity;
     own.may_move
@@ -55,7 +56,8 @@ pub fn awaits_move(prober: &Prober) -> bool {
     is_displaced(prober) && has_spare_voter(&prober.raft)
 }
 
-/// The report of the process at a member's registered address, if one responds there.
+/// Probes the address that the cluster has registered for `member`. Returns the status report of the process that responds there, or `None`
+/// if none does.
 async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     if planted(Bug::AdmitClone) {
         return None;
@@ -156,8 +158,8 @@ async fn is_copy(prober: &Prober, publish: &Change) -> bool {
     is_displaced(prober) && move_is_rejected(peers, members, publish).await
 }
 
-/// Asks the other `members` to register this process's new peer address, which only the leader among them can do. Returns whether the move
-/// is rejected because one of them still reaches another process at this member's old address.
+/// Asks the other `members` to register this process's new peer URLs. Only the leader among them can do that. Returns true if the request
+/// is rejected because another process still responds at this member's old address.
 pub async fn move_is_rejected(peers: &Peers, mut members: Vec<u64>, publish: &Change) -> bool {
     let body = serde_json::to_vec(publish).expect("a change is JSON");
     members.retain(|id| *id != peers.me.member);

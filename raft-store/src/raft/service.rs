@@ -45,7 +45,7 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// A member's request to the leader about a lease.
+/// A request about an etcd lease, which a member forwards to the leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct AboutLease {
     pub id: i64,
@@ -314,8 +314,8 @@ struct Sequences {
 }
 
 impl Accepted {
-    /// Records that the batch of proposals identified by `origin` was received in `term`. Returns false if the batch was already accepted
-    /// in this term, or if its sender's batches were already accepted in a later term.
+    /// Detects duplicate proposals on the leader. It records that the batch identified by `origin` was received in `term`. Returns false if
+    /// the batch was already accepted in this term, or if a batch from the same sender was accepted in a later term.
     fn note(&self, term: u64, origin: Origin) -> bool {
         let mut accepted = self.0.lock();
         // Earlier runs of a member send nothing more.

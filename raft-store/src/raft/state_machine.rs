@@ -62,7 +62,7 @@ pub struct Outputs {
     pub tokens: Arc<Tokens>,
     /// The member's disk, which is notified when a write finds it full.
     pub disk: Arc<Disk>,
-    /// The member's repair records, which are notified when a write finds the state damaged.
+    /// The records of this member's repairs. If a write finds the state database corrupt, the need for a repair is recorded there.
     pub repairs: Arc<Repairs>,
     /// Term of the newest applied entry.
     pub term: watch::Sender<u64>,
@@ -90,7 +90,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Loads the state that `engine` holds.
+    /// Creates the Raft state machine from the state that is stored in `engine`.
     pub fn load(
         engine: Arc<Engine>,
         mvcc: Mvcc,
@@ -170,7 +170,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Records the ids of the members that `new` no longer contains, because removed members may never come back.
+    /// Records as removed the ids of the members that are in the current membership but not in `new`. A removed member may never come back.
     fn note_removed(&mut self, new: &Membership) {
         let old = self.membership.membership().nodes().map(|(id, _)| *id);
         let gone: BTreeSet<u64> = old.filter(|id| new.get_node(id).is_none()).collect();
@@ -436,7 +436,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Publishes a new view of the state to readers, and updates the row cache with `change` at the same time.
+    /// Publishes a new view of the state to readers. The callback `change` updates the row cache under the same lock, so that the cache
+    /// matches the view.
     fn show(&mut self, change: impl FnOnce(&mut Rows, &WriteSet)) {
         self.runs = true;
         let applied = Arc::new(Applied {

@@ -1,4 +1,5 @@
-//! Submits a batch to the leader of one term, and reports what is known of its outcome.
+//! Submits a batch of commands to the Raft leader of a given term, and reports whether it was committed, was rejected, or has an unknown
+//! outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ type LeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 /// The outcome of submitting a batch to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// The batch is committed.
+    /// The batch of commands has been committed to the Raft log.
     Accepted,
     /// The batch was rejected: it was not appended to any member's log, and never will be.
     Refused,

@@ -77,7 +77,7 @@ impl Proposal {
         &self.0.batch
     }
 
-    /// Returns the batch, which is cloned only if it is still shared.
+    /// Returns the proposal's batch of commands. The batch is cloned only if another clone of the proposal still exists.
     pub fn into_batch(self) -> Batch {
         match Arc::try_unwrap(self.0) {
             Ok(shared) => shared.batch,
@@ -94,7 +94,7 @@ impl Proposal {
         })
     }
 
-    /// Appends the encoded batch to `out`, whether or not it is cached.
+    /// Appends the encoding of this batch of commands to `out`. It uses the cached encoding if there is one, but does not fill the cache.
     pub fn encode_to(&self, out: &mut Vec<u8>) {
         match self.0.encoded.get() {
             Some(encoded) => out.extend_from_slice(encoded),

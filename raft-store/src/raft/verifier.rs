@@ -29,7 +29,8 @@ pub struct Verifier {
     /// The prober, which queries the other members about their health. It is set only once Raft is running, because it needs Raft, and Raft
     /// cannot start before the network and this verifier exist.
     pub prober: OnceLock<Arc<Prober>>,
-    /// The last decision about each member, so that a decision that persists is logged only once.
+    /// The leader's last decision on whether to replicate to each follower, keyed by member id. It is kept so that an unchanged decision is
+    /// logged only once.
     decided: Mutex<BTreeMap<u64, Admission>>,
 }
 
@@ -122,15 +123,15 @@ impl Verifier {
     }
 }
 
-/// The context in which the leader acts on the result of checking one member's log against its own. `vote` is the leader's Raft vote, which
-/// identifies its term.
+/// What the leader needs in order to act on the result of comparing a follower's log with its own, such as ordering a repair. `vote` is the
+/// leader's Raft vote, which identifies its term.
 struct Call<'a> {
     prober: &'a Prober,
     connection: &'a Connection,
     member: u64,
     vote: Vote,
-    /// Whether the leader's decision about this member, such as to replicate to it or to stop it, differs from its previous decision about
-    /// that member. Some messages are logged only then.
+    /// Whether the leader's decision about a follower, such as to replicate to it or to stop it, has changed since the leader last verified
+    /// that follower. Some messages are logged only on a change.
     is_news: bool,
 }
 

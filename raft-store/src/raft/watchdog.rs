@@ -12,8 +12,8 @@ use crate::repair::Defect;
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::threads::spawn_blocking;
 
-/// The free disk space that a repair needs, as a multiple of the state's size: it receives the leader's state as a file, and needs twice
-/// that size to build the database.
+/// The free disk space that repairing a member needs, as a multiple of the size of its state. The leader's snapshot file takes that size
+/// once, and building a database from it takes twice that size.
 const STATES_PER_REPAIR: u64 = 3;
 
 /// Periodically checks that the member's files exist and are undamaged. Never returns.

@@ -15,9 +15,9 @@ pub enum Verdict {
     /// A block of the member's state could not be read, but its log is intact. The member may still vote, and checksums prevent the damaged
     /// block from being served.
     BadBlock(String),
-    /// The member may have lost what it acknowledged, or cannot apply its log.
+    /// The member's data is so damaged that it may have lost log entries that it acknowledged, or cannot apply its log.
     Unusable(Damage),
-    /// The member's data differs from the cluster's, or a repair has replaced only a part of it.
+    /// The member's data is readable but wrong: it differs from the cluster's, or an interrupted repair has replaced only a part of it.
     Wrong(String),
 }
 
@@ -63,7 +63,8 @@ pub enum Action {
     Refuse,
 }
 
-/// Decides what a member does about its data: at its start, while it runs, and while it waits for a repair.
+/// Decides whether a member runs, waits for a repair or stops with an error. `verdict` says whether its data is intact, and `prospect`
+/// whether it can be repaired. The decision is made at startup, while the member runs, and while it waits for a repair.
 pub fn decide(verdict: &Verdict, prospect: Prospect) -> Action {
     match (verdict, prospect) {
         (Verdict::Whole, _) => Action::Run,
@@ -96,8 +97,8 @@ pub enum Admission {
     Repair {
         diverged: bool,
     },
-    /// The leader replicates nothing to the member, because members disagree about the data and it is not known which of them is right. A
-    /// copy of the leader's data would wrongly count as an independent confirmation of it.
+    /// The leader sends the member nothing. The member needs a full copy of the data, but the other members' data differs and it is not
+    /// known whose is right. A copy of the leader's data would wrongly count as an independent confirmation of that data.
     Withhold,
 }
 

@@ -19,7 +19,8 @@ use crate::raft::query::{LogSummary, Query, RepairOrder, Report, json};
 const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 
-/// The kind of caller that has recently contacted a member that waits for its repair.
+/// Says who has recently contacted a member while it waits for a leader to repair its data: nobody, another member, or a leader that is too
+/// old to repair it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     Nobody,
@@ -37,8 +38,8 @@ struct Waiting {
     orders: mpsc::Sender<RepairOrder>,
 }
 
-/// Waits for a leader's repair order. Meanwhile it calls `next` periodically, and stops waiting if that returns any action other than
-/// waiting.
+/// Waits until a leader orders the repair of this member's data, and returns that order as `Break`. Meanwhile it calls `next` periodically.
+/// If `next` returns an action other than waiting, that action is returned as `Continue`.
 pub async fn await_leader(
     listeners: Vec<Box<dyn PeerListener>>,
     peers: &Arc<Peers>,

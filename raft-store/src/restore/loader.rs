@@ -30,8 +30,8 @@ pub struct Loader {
     data_dir: DataDir,
 }
 
-/// Creates a member like [`crate::restore`], with the state that `fill` loads. Members that load the same state must pass the same
-/// `state_hash`.
+/// Creates a member's data directory like [`crate::restore`], but `fill` supplies the state instead of a snapshot file. The new ids are
+/// derived from `state_hash`, so all members that load the same state must pass the same value.
 pub fn restore_with<E: From<RestoreError>>(
     options: &RestoreOptions,
     state_hash: u32,
@@ -63,7 +63,8 @@ impl Loader {
         })
     }
 
-    /// Appends a change in the form in which a watch reports it. Its revision must not be lower than that of the previous change.
+    /// Appends a put or deletion, in the form of a watch event, to the history of the state that is being restored. Its revision must not
+    /// be lower than that of the previous change.
     pub fn change(&mut self, kind: EventKind, kv: KeyValue) -> Result<(), RestoreError> {
         let main = kv.mod_revision;
         if main < self.last.main.max(1) {
@@ -109,7 +110,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Adds a lease. Its TTL starts to run when the cluster has a leader.
+    /// Adds an etcd lease to the state that is being restored. Its TTL starts to run when the cluster has a leader.
     pub fn lease(&mut self, id: i64, ttl_seconds: i64) {
         let key = keys::lease_key(id).to_vec();
         self.writes.put(Family::Leases, key, number(ttl_seconds));

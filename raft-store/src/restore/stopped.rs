@@ -54,8 +54,8 @@ pub struct NewCluster {
     pub puts: Vec<(Bytes, Bytes)>,
 }
 
-/// A stopped member's data with its whole log applied, including entries that it does not know to be committed, because they may have been
-/// acknowledged. It holds the directory's lock.
+/// The data of a stopped member, opened offline with its whole Raft log applied. That includes entries that the member does not know to be
+/// committed, because they may have been acknowledged. This value holds the lock on the data directory.
 pub struct StoppedMember {
     engine: Engine,
     mvcc: Mvcc,
@@ -128,11 +128,11 @@ impl StoppedMember {
         })
     }
 
-    /// Opens a stopped member's data only if a restore or a forced new cluster has made it a single-member cluster that has not run yet.
-    /// Returns `None` for any other data.
+    /// Opens a stopped member's data only if it is a single-member cluster that a restore or `--force-new-cluster` has created, and that
+    /// has not run yet.
     ///
-    /// In that case nothing is written, so the call works on a full disk. Any defects of the data are left for [`crate::Store::open`] to
-    /// report.
+    /// For any other data it returns `None` and writes nothing, so the call works on a full disk. Any defects of that data are left for
+    /// [`crate::Store::open`] to report.
     pub fn open_if_restored(path: &Path) -> Result<Option<Self>, RestoreError> {
         let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
             return Ok(None);
@@ -167,7 +167,7 @@ impl StoppedMember {
         self.mvcc.horizon.revision
     }
 
-    /// Returns the members according to the newest log entry.
+    /// Returns the cluster's members according to the newest membership in the stopped member's log.
     pub fn members(&self) -> Vec<Member> {
         list_members(&self.membership)
     }
@@ -187,7 +187,7 @@ impl StoppedMember {
         Ok(row.and_then(|row| serde_json::from_slice(&row).ok()))
     }
 
-    /// The value of a key.
+    /// Returns the value of `key` in a stopped member's data, or `None` if the key does not exist.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RestoreError> {
         let found = self.range(KeyRange::single(Bytes::copy_from_slice(key)))?;
         Ok(found.into_iter().next().map(|kv| kv.value))
@@ -203,7 +203,7 @@ impl StoppedMember {
         Ok(found.kvs)
     }
 
-    /// Turns the data into a new single-member cluster. A crash leaves either the old member or the complete new cluster.
+    /// Turns a stopped member's data into a new single-member cluster. A crash leaves either the old member or the complete new cluster.
     pub fn bootstrap(self, new: NewCluster) -> Result<(), RestoreError> {
         let mut writes = WriteSet::default();
         // An alarm would refuse the puts.

@@ -30,7 +30,7 @@ pub struct Summary {
     pub digest: [u8; DIGEST],
 }
 
-/// A callback that receives the rows of one block.
+/// A callback that receives the database rows in one block of a snapshot file.
 pub type TakeRows<'a> = dyn FnMut(Family, Vec<(Bytes, Bytes)>) -> Result<(), SnapshotError> + 'a;
 
 /// Reads a whole snapshot and verifies it. With `skip_digest`, the checksum of the whole file at its end may be wrong or absent, as long as
@@ -181,7 +181,7 @@ impl Blocks {
             .map_err(|error| self.damaged(start, error.0))
     }
 
-    /// Reads the checksum after the last block, and compares it with the bytes that were read.
+    /// Reads the SHA-256 that follows the last block of a snapshot file, and verifies it against all preceding bytes.
     fn digest(&mut self) -> Result<[u8; DIGEST], SnapshotError> {
         let start = self.offset;
         let mut digest = [0; DIGEST];

@@ -37,7 +37,7 @@ pub struct Header {
     pub compacted: i64,
 }
 
-/// The totals of a whole snapshot's content.
+/// The number of rows in a snapshot and their total size, as the snapshot's end block records them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub rows: u64,
@@ -110,7 +110,7 @@ impl Rows {
         self.payload.len()
     }
 
-    /// Appends the gathered rows to `out` as one block, and clears them.
+    /// Appends the collected rows to `out` as one block of a snapshot file, and clears them.
     pub fn put(&mut self, out: &mut Vec<u8>) {
         put_block(out, ROWS, &self.payload);
         self.payload.truncate(1);

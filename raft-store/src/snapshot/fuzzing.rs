@@ -34,7 +34,7 @@ pub fn sample_file() -> Vec<u8> {
     out
 }
 
-/// Corrects the checksums of all complete blocks, and the file's checksum after them.
+/// Recomputes the checksums in a fuzzed snapshot file: that of each complete block, and the SHA-256 at the end of the file.
 pub fn fix_checksums(file: &mut Vec<u8>) {
     let mut at = MAGIC.len();
     while let Some(raw) = file.get(at..).and_then(<[u8]>::first_chunk::<BLOCK_HEADER>) {

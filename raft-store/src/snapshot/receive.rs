@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::SnapshotError;
 use super::file::{self, Summary};
 
-/// A transfer in progress, kept in one file named by the transfer's id.
+/// Receives a snapshot from another member. The chunks are appended to one file, which is named after the transfer's id.
 #[derive(Debug)]
 pub struct Receiver {
     path: PathBuf,

@@ -9,8 +9,9 @@ use crate::peer::{Peers, Rejection};
 use crate::raft::{Membership, Node, attributes, copy_message, move_is_rejected};
 use crate::{Bootstrap, OpenError, limits};
 
-/// Keeps asking the other members about this member's status, and has its new peer URLs registered if they have changed. Returns only if
-/// this member can never be repaired, for example because it was removed from the cluster.
+/// Runs while this member waits for its data to be repaired. It keeps asking the other members for the member list, and has its own peer
+/// URLs updated there if they have changed. Returns only if this member can never be repaired, for example because it was removed from the
+/// cluster.
 pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &Peers) -> OpenError {
     let (config, me, urls) = (&startup.config, peers.me, known_urls(startup, members));
     let mut own = config.peer_urls.clone();

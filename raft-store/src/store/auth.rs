@@ -94,7 +94,8 @@ impl Store {
         self.propose(Command::AuthToken(token)).await.map(drop)
     }
 
-    /// Returns the claims of a token. The lookup counts as a use of the token.
+    /// Returns the claims of the auth token whose hash is `digest`, or `None` if the token is unknown or has expired. The lookup counts as
+    /// a use of the token.
     pub fn auth_token(&self, digest: &[u8]) -> Option<Bytes> {
         self.inner.tokens.get(digest, Instant::now())
     }
@@ -104,9 +105,8 @@ impl Store {
         Ok(attached_keys(&self.inner.view.load().snapshot, id).map_err(Failure::from)?)
     }
 
-    /// Wraps a command together with the version of the auth data (users and roles) against which the requests of this `Store` handle were
-    /// authorized. If the store has never had users or roles, the command is returned unwrapped, so that the log keeps the format of
-    /// releases without auth support.
+    /// Wraps `command` with the version of the users and roles under which this `Store` handle's requests were authorized. If the store has
+    /// never had users or roles, the command is returned unwrapped, so that releases without auth support can still read the log.
     pub(super) fn with_auth_version(&self, command: Command) -> Command {
         match self.inner.view.load().auth.version {
             0 => command,
@@ -118,7 +118,7 @@ impl Store {
     }
 }
 
-/// The tokens that this member knows, by digest.
+/// The etcd auth tokens that this member knows, keyed by each token's digest.
 #[derive(Default)]
 pub struct Tokens(Mutex<HashMap<Vec<u8>, Token>>);
 

@@ -93,7 +93,7 @@ impl History {
 }
 
 impl Store {
-    /// Compacts by `policy` while this member leads, until the store stops.
+    /// Compacts the store's history periodically, according to `policy`, whenever this member is the leader. Returns when the store stops.
     pub async fn auto_compact(self, policy: AutoCompaction) {
         let mut history = History::new(policy);
         let mut leadership = self.leadership();

@@ -129,7 +129,7 @@ fn hash<'a>(what: &str, parts: impl Iterator<Item = &'a [u8]>) -> u64 {
     u64::from_le_bytes(digest[..8].try_into().expect("eight bytes")).max(1)
 }
 
-/// Returns this member's name, after checking that the flags are consistent with each other.
+/// Returns this member's name, after checking that the initial cluster `members` lists it with the peer URLs that it advertises.
 fn own(config: &Config, members: &InitialCluster) -> Result<String, OpenError> {
     let wrong = |reason: String| Err(OpenError::InitialCluster(reason));
     let listed = sorted_urls(members, &config.name);

@@ -24,7 +24,7 @@ use crate::repair::Repairs;
 struct Removed {
     /// The number of changes that the latest compaction removed.
     rows: usize,
-    /// The number of bytes removed since the last flush.
+    /// The number of bytes of old key versions that compaction has removed since the database was last flushed.
     bytes: usize,
     /// The number of bytes of large values (those in RocksDB blob files) that were removed since the store last had RocksDB compact its
     /// tables.
@@ -96,8 +96,8 @@ pub async fn clean(
     }
 }
 
-/// Clears the block cache and the row cache, because most of their content was used only once or has since been removed. Data that is in
-/// use returns with its next read.
+/// Clears RocksDB's block cache and the store's row cache after a compaction, because most of their content was used only once or has since
+/// been removed. Data that is in use is cached again when it is next read.
 fn clear_caches(view: &ArcSwap<Applied>, rows: &Mutex<Rows>) {
     view.load().snapshot.engine().clear_block_cache();
     let old = std::mem::take(&mut *rows.lock());
@@ -144,8 +144,8 @@ fn clean_and_flush(
     })
 }
 
-/// Replaces the readers' view of the applied state with one that uses a new engine snapshot of the same state. Does nothing if a newer
-/// batch has been written since the view was created.
+/// Gives the readers' `view` a new RocksDB snapshot of the same state, which releases the old snapshot. Does nothing if a newer batch has
+/// been written since the view was created.
 fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
     let old = view.load_full();
     let snapshot = Snapshot::take(old.snapshot.engine());

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// Tracks whether delaying commands, so that they share a disk sync with others, actually saves syncs. A client with a fixed number of
-/// requests in flight would only be slowed down by the delays.
+/// Tracks whether delaying commands in order to batch them actually saves disk syncs, and suspends the delays if it does not. A client with
+/// a fixed number of requests in flight would only be slowed down by them.
 #[derive(Debug, Default)]
 pub struct Delays {
-    /// The number of consecutive batches that were delayed without gain.
+    /// The number of consecutive batches of commands whose delay saved no disk sync.
     without_gain: u32,
     paused_until: Option<Instant>,
     /// The time at which the last batch was proposed, whether or not it was delayed.
@@ -24,9 +24,9 @@ pub struct Delays {
 #[derive(Clone, Copy, Debug)]
 pub struct DelayedBatch {
     pub commands: usize,
-    /// The earliest deadline of the commands.
+    /// The earliest time by which any command of the delayed batch had to be proposed.
     pub deadline: Instant,
-    /// The time at which the last of the commands arrived.
+    /// The time at which the last command of the delayed batch arrived.
     pub last_arrival: Instant,
 }
 

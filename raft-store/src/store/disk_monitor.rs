@@ -36,10 +36,11 @@ pub struct DiskMonitor {
     pub transfer_timeout: Duration,
 }
 
-/// The state that the monitor keeps while the disk is low.
+/// The state that the disk monitor keeps while this member's disk is low on space.
 #[derive(Default)]
 struct LowDisk {
-    /// The time of each other voter's last response or, until it has responded, of the first request to it.
+    /// When each other voter last answered this member's report of low disk space. For a voter that has not answered yet, it is the time
+    /// when the first report was sent.
     responded: BTreeMap<u64, Instant>,
     /// The members to which a leadership transfer has failed.
     tried: BTreeSet<u64>,
@@ -132,9 +133,9 @@ impl DiskMonitor {
         join_all(calls).await;
     }
 
-    /// Clears the alarms that versions before 0.3 raise for a low disk. Otherwise only the member that raised such an alarm would clear it.
-    /// An alarm is cleared once that member is upgraded, removed or down. If the member comes back with the old version and a low disk, it
-    /// raises the alarm again.
+    /// Clears the `NOSPACE` alarms that members older than Xebec 0.3 raise when their disk is low on space. Such a member clears its own
+    /// alarm, but cannot once it is upgraded, removed or down, so this function does it then. If the member comes back with the old version
+    /// and a low disk, it raises the alarm again.
     async fn clear_old_alarms(&self) {
         let alarms = self.view.load().alarms.clone();
         let for_disk = |alarm: &Alarm| {

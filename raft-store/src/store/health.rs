@@ -141,7 +141,7 @@ type Labels = [(&'static str, String); 1];
 pub struct HealthMetrics {
     election_timeout: FloatGauge,
     members: [Family<Labels, FloatGauge>; GAUGES.len()],
-    /// The ids of the members that have metric series.
+    /// The ids of the members for which the health gauges currently have a time series.
     ids: parking_lot::Mutex<Vec<u64>>,
 }
 

@@ -128,7 +128,7 @@ pub struct Remaining {
 
 pub struct Lessor {
     deadlines: Mutex<Deadlines>,
-    /// Notified when the next deadline may have become earlier.
+    /// Notified when the next lease may expire earlier than was expected.
     changed: Notify,
     metrics: Metrics,
 }

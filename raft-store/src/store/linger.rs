@@ -29,10 +29,10 @@ struct Linger {
 /// Tracks how many further commands are expected from the clients that were just answered, so that the next batch can wait for them.
 #[derive(Clone, Copy, Debug)]
 struct Expectation {
-    /// The number of commands that will be queued for the next batch once the clients that were just answered have all sent their next
-    /// write.
+    /// The expected size of the next batch: the commands that are already queued, plus one from each client that has just received a
+    /// response.
     all: usize,
-    /// The time at which responses were sent to the clients that are now expected to send further commands.
+    /// The time at which the responses to the last batch of commands were sent. The clients that got them are expected to write again soon.
     since: Instant,
     /// The number of commands that were already queued when this member began to wait for more commands to batch with them.
     had: Option<usize>,
@@ -63,7 +63,8 @@ impl Linger {
         });
     }
 
-    /// Decides whether to propose the `waiting` queued commands now, or to linger for more.
+    /// Decides whether to propose the queued commands now, or to wait briefly for more to batch with them. `waiting` is the number of
+    /// queued commands.
     fn decide(&mut self, waiting: usize, now: Instant) -> Decision {
         let Some(hope) = &mut self.hope else {
             return Decision::Take;
@@ -163,7 +164,7 @@ impl LingerTimer {
 /// A one-shot timer for delays below a millisecond, which tokio's own clock cannot provide.
 struct Timer {
     timer: TimerFd,
-    /// A second handle to the timer, which tokio polls like the read end of a pipe.
+    /// A duplicate of the timerfd's file descriptor. It is wrapped as the read end of a pipe, so that tokio can poll it.
     rung: Receiver,
 }
 

@@ -107,7 +107,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     })
 }
 
-/// Builds the components that are passed to the member's thread.
+/// Opens the Raft log, and builds the other components that the member's Raft thread needs.
 async fn parts(
     startup: &Startup,
     shared: &Shared,

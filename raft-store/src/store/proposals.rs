@@ -242,7 +242,7 @@ impl Proposals {
         (origin.member, origin.boot) == (self.member, self.boot)
     }
 
-    /// Returns whether a caller on this member is still waiting for a response from the batch with this origin.
+    /// Returns whether a caller on this member is still waiting for the result of the batch of commands that `origin` identifies.
     pub fn awaits(&self, origin: Origin) -> bool {
         let waits = |batch: &InFlight| {
             let mut callers = batch.callers.iter();
@@ -271,8 +271,8 @@ impl Proposals {
         }
     }
 
-    /// Records that the log has been applied up to an entry of `term`. Batches that were submitted to earlier leaders and have not been
-    /// applied can then no longer be committed.
+    /// Records that the log has been applied up to an entry of `term`. A batch of commands that was submitted in an earlier term and has
+    /// not been applied can then never be committed, so it is queued again.
     pub fn passed(&self, term: u64) {
         let mut in_flight = self.in_flight.lock();
         if in_flight.applied_term >= term {
@@ -319,7 +319,8 @@ impl Proposals {
         !lost
     }
 
-    /// Puts commands back at the front of the queue in their order, unless their callers no longer wait for them.
+    /// Puts the commands of the `lost` batches back at the front of the proposal queue, in their original order. Commands whose callers no
+    /// longer wait are dropped.
     fn requeue(&self, lost: VecDeque<InFlight>) {
         if lost.is_empty() {
             return;
@@ -368,7 +369,7 @@ impl Proposals {
         Some(since + self.timeout)
     }
 
-    /// Fails the calls that have timed out.
+    /// Fails the proposed commands whose callers have waited for longer than the request timeout.
     pub(super) fn expire(&self, now: Instant) {
         let over = |caller: &Caller| caller.since + self.timeout <= now;
         let mut waiting = self.waiting.lock();

@@ -25,9 +25,9 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub enum Waiter {
     /// A local reader, which waits until this member has applied the read index.
     Applied(oneshot::Sender<Result<(), Error>>),
-    /// Another member, which requests the read index. Only the leader may answer it.
+    /// A request for the read index from another member. Only the leader may answer it.
     Index(oneshot::Sender<Result<u64, Error>>),
-    /// A local reader that can be served only if this member is the leader.
+    /// A read on this member that may be served only after this member has been confirmed as the leader.
     Leader(oneshot::Sender<Result<(), Error>>),
 }
 
@@ -61,7 +61,7 @@ impl ReadIndex {
         self.sole_voter.load(Ordering::SeqCst) && self.leads.load(Ordering::SeqCst)
     }
 
-    /// Returns once this member's view is as new as every write acknowledged before the call.
+    /// Waits until this member has applied every write that was acknowledged before the call, so that a read of its state is linearizable.
     pub async fn wait(&self) -> Result<(), Error> {
         if self.is_alone() || planted(Bug::StaleRead) {
             return Ok(());
@@ -77,7 +77,7 @@ impl ReadIndex {
         self.ask(Waiter::Leader).await
     }
 
-    /// Returns, on the leader, a log index that covers every write acknowledged before the call.
+    /// Returns a read index: a Raft log index that covers every write acknowledged before this call. It succeeds only on the leader.
     pub async fn index(&self) -> Result<u64, Error> {
         self.ask(Waiter::Index).await
     }
@@ -100,7 +100,7 @@ impl ReadIndex {
     }
 }
 
-/// The state of the task that runs read-index rounds.
+/// The state of the task that gets read indexes for linearizable reads. It gets one index per round, for all reads that are waiting.
 pub struct Rounds {
     pub raft: Raft,
     pub peers: Arc<Peers>,
@@ -140,8 +140,8 @@ impl Rounds {
         }
     }
 
-    /// Completes all reads in `batch` if this leader's read-index round succeeded; `index` is the round's result. If the round failed, the
-    /// reads that another leader could serve stay in `batch`.
+    /// Answers the linearizable reads in `batch` on the leader. `index` is the read index, or the error from confirming the leadership.
+    /// After an error, the reads that can be retried with another leader stay in `batch`.
     async fn settle_as_leader(&mut self, batch: &mut Vec<Waiter>, index: Result<u64, Error>) {
         serve_read_index(batch, &index);
         if batch.is_empty() {
@@ -169,7 +169,8 @@ impl Rounds {
         Instant::now() + self.request_timeout
     }
 
-    /// Requests the read index from the current leader, and retries until a leader responds or the request timeout has passed.
+    /// Gets a read index from the current leader, and waits until this member has applied it. It retries until a leader responds or the
+    /// request timeout has passed.
     async fn applied_round(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         loop {
@@ -233,7 +234,8 @@ impl Rounds {
     }
 }
 
-/// Answers other members' requests for the read index at once. They need not wait until this member has applied that index.
+/// Sends the read index `index` to the requests in `batch` that came from other members, and removes them. Unlike local reads, they need
+/// not wait until this member has applied that index.
 fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
     let asked = |waiter: &mut Waiter| matches!(waiter, Waiter::Index(_));
     for waiter in batch.extract_if(.., asked) {
@@ -243,7 +245,8 @@ fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
     }
 }
 
-/// Fails the waiters that only the leader can serve, with an error that names the leader if it is known.
+/// Fails the read-index requests in `batch` that only the leader can serve, and keeps the others. The error names the leader if it is
+/// known.
 fn refuse_followers(batch: &mut Vec<Waiter>, now: Leadership) {
     let error = match now.leader {
         Some(leader) => Error::NotLeader {

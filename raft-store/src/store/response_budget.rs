@@ -16,7 +16,8 @@ pub struct ResponseBudget {
     timeout: Duration,
 }
 
-/// One response's share of the budget, released on drop: whoever sends the response holds it until the response is sent.
+/// A reservation of memory for one transaction response, out of a budget that all responses share. The sender of the response holds it
+/// until the response is sent. Dropping it releases the memory.
 #[derive(Debug, Default)]
 pub struct ResponsePermit {
     _permit: Option<OwnedSemaphorePermit>,

@@ -28,7 +28,7 @@ pub struct Startup {
     pub network: Arc<dyn PeerNetwork>,
     pub data_dir: Arc<DataDir>,
     pub repairs: Arc<Repairs>,
-    /// Whether this start has created the directory.
+    /// Whether the data directory was created during this start of the member.
     is_new: bool,
 }
 

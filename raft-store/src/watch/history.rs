@@ -11,16 +11,16 @@ use crate::mvcc::range;
 use crate::mvcc::record::Change;
 use crate::{Event, EventKind, limits};
 
-/// One page of events read from the history.
+/// The watch events that one read of the store's history has returned.
 #[derive(Debug, Default)]
 pub struct EventPage {
     pub revisions: Vec<Revision>,
-    /// The revision up to which all events have been read.
+    /// The revision up to which this page contains all events from the store's history.
     pub upto: i64,
 }
 
-/// The maximum number of changes, matching or not, that one page of history scans. Together with the limit on their size in bytes, it
-/// bounds the time that a page takes on a thread that has other work.
+/// The maximum number of changes that a lagging watcher scans in one read of the stored history, whether or not they match its keys.
+/// Together with a limit on their size in bytes, it bounds how long that read blocks a thread that has other work.
 const MAX_CHANGES: usize = 256;
 const MAX_BYTES: usize = limits::WATCH_BATCH_BYTES;
 

@@ -20,11 +20,11 @@ use crate::{Event, WatchRequest, limits};
 
 pub struct Hub {
     ring: Mutex<Ring>,
-    /// The newest applied revision whose events have been added to the ring.
+    /// The newest applied revision whose events have been added to the ring buffer of recent watch events.
     applied: watch::Sender<i64>,
     published: Notify,
     watchers: Mutex<Watchers>,
-    /// The revision up to which all events have been dispatched.
+    /// The revision up to which all events have been put into the queues of the matching watchers.
     dispatched: watch::Sender<i64>,
     pub metrics: Metrics,
 }
@@ -158,7 +158,7 @@ impl Hub {
         Some(told)
     }
 
-    /// Dispatches a revision to all matching watchers, and returns their number.
+    /// Puts the events of `revision` into the queues of all watchers whose keys match, and returns the number of those watchers.
     fn hand_out(&self, index: &mut Index, revision: &Revision) -> usize {
         if planted(Bug::DropWatchEvent) && revision.revision % 97 == 0 {
             return 0;
@@ -239,7 +239,7 @@ impl Hub {
         (queue, watchers.dispatched)
     }
 
-    /// Makes an overflowed queue receive events again. Returns the revision after which it receives all events.
+    /// Lets a watcher's queue accept events again after it has overflowed. Returns the revision after which the queue receives every event.
     pub fn resume(&self, queue: &Queue) -> i64 {
         let watchers = self.watchers.lock();
         queue.reset();
@@ -269,7 +269,8 @@ impl Hub {
         self.dispatched.subscribe()
     }
 
-    /// Returns the recent revisions from `from` on, at most `max` and none after `upto`, or `None` if they are not all in memory.
+    /// Returns the watch events of the revisions `from..=upto` from the in-memory ring buffer, grouped by revision and limited to `max`
+    /// revisions. Returns `None` if the buffer no longer reaches back to `from`.
     pub fn recent(&self, from: i64, upto: i64, max: usize) -> Option<Vec<Revision>> {
         let ring = self.ring.lock();
         let found = ring.since(from)?;

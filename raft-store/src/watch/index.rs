@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::queue::Queue;
 use crate::{KeyRange, RangeEnd};
 
-/// The watchers of one range.
+/// The event queues of all watchers that watch the same key or key range.
 pub type Group = Vec<Arc<Queue>>;
 
 /// The index of all watchers by the key or range that they watch.
@@ -110,8 +110,8 @@ fn end_of(range: &KeyRange) -> Option<Bytes> {
     }
 }
 
-/// Stores in each node the largest range end of its subtree, and returns that of the root. The tree is the sorted slice: its middle is the
-/// root, and its halves are the subtrees.
+/// Turns `nodes`, which are key ranges sorted by their start, into an interval tree. The middle of the slice is the root, and the two
+/// halves are its subtrees. Each node gets the largest range end in its subtree, and that of the root is returned.
 fn note_largest_end(nodes: &mut [Node]) -> Option<Option<Bytes>> {
     if nodes.is_empty() {
         return None;

@@ -25,8 +25,8 @@ pub struct Queue {
 #[derive(Default)]
 struct State {
     revisions: VecDeque<Revision>,
-    /// The memory that the queued revisions occupy, in bytes. It counts the keys and values of their events, including the previous values,
-    /// as the function `held` does.
+    /// The memory that the events in a watcher's queue occupy, in bytes. The function `held` computes it from their keys and values,
+    /// including the previous values.
     bytes: usize,
     events: usize,
     overflowed: bool,
@@ -144,7 +144,8 @@ impl Queue {
         }
     }
 
-    /// Queues a revision that is in the watcher's range. Returns whether that made the queue overflow.
+    /// Adds the events of one revision to a watcher's queue. They must be in the watcher's key range. Returns whether that made the queue
+    /// overflow.
     pub fn push(&self, revision: &Revision) -> bool {
         let Some(revision) = self.filter.apply_to_matched(revision) else {
             return false;
@@ -165,8 +166,8 @@ impl Queue {
         full
     }
 
-    /// Marks the queue as overflowed and drops its content, because events were skipped during dispatch. Returns false if it had already
-    /// overflowed.
+    /// Marks a watcher's queue as overflowed and empties it, because the dispatcher has skipped events. Returns false if the queue had
+    /// already overflowed.
     pub fn overflow(&self) -> bool {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.overflowed, true);

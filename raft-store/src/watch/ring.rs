@@ -1,4 +1,4 @@
-//! The most recent revisions with their events, bounded in number and bytes.
+//! A ring buffer of the watch events of the most recent revisions. It is limited both in revisions and in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ pub struct Revision {
     pub events: Arc<[Arc<Event>]>,
 }
 
-/// Recent revisions, oldest first.
+/// A ring buffer of the watch events of recent revisions, oldest first.
 #[derive(Debug)]
 pub struct Ring {
     revisions: VecDeque<(Revision, usize)>,
     bytes: usize,
     max_bytes: usize,
     max_revisions: usize,
-    /// The oldest revision from which the ring buffer holds all events. Revisions without events have no entry.
+    /// The ring buffer holds every watch event from this revision on. A revision without events has no entry in the buffer.
     complete_from: i64,
 }
 
@@ -69,7 +69,8 @@ impl Ring {
         }
     }
 
-    /// The revisions from `from` on, or `None` if the ring does not reach back so far.
+    /// Returns the buffered watch events of the revision `from` and later, grouped by revision. Returns `None` if the ring buffer no longer
+    /// reaches back to `from`.
     pub fn since(&self, from: i64) -> Option<impl Iterator<Item = &Revision>> {
         if from < self.complete_from {
             return None;

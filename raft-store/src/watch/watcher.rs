@@ -20,9 +20,9 @@ pub struct Watcher {
     view: Arc<ArcSwap<Applied>>,
     queue: Arc<Queue>,
     dispatched: watch::Receiver<i64>,
-    /// The revision up to which all events have been returned.
+    /// The revision up to which this watcher has returned all events to its consumer.
     delivered: i64,
-    /// The revision up to which events must be read from history. The queue holds all later ones.
+    /// The revision up to which this watcher must read events from the store's history. All later events arrive in the watcher's queue.
     history_until: i64,
 }
 
@@ -76,7 +76,8 @@ impl Watcher {
         }
     }
 
-    /// Returns the next batch if one is available. `dispatched` is a revision whose events have already been put into the queue.
+    /// Returns the watcher's next batch of events if one is available. All events up to the revision `dispatched` must already have been
+    /// put into the watcher's queue.
     fn poll(&mut self, dispatched: i64) -> Result<Option<WatchBatch>, WatchError> {
         while self.delivered < self.history_until {
             let batch = self.read_past()?;
@@ -112,7 +113,8 @@ impl Watcher {
         }
     }
 
-    /// Records that all events up to revision `upto` are about to be returned.
+    /// Advances the watcher's position to the revision `upto`. Call it just before the events up to that revision are returned to the
+    /// watcher's consumer.
     fn advance(&mut self, upto: i64) {
         self.delivered = upto;
         self.queue.note_taken(upto, upto < self.history_until);
@@ -166,7 +168,8 @@ impl Watcher {
         Ok(batch)
     }
 
-    /// The revision up to which `next` has returned every event, or `None` while events are still waiting.
+    /// Returns the revision up to which this watcher has delivered every event through `next`. Returns `None` while it still has events to
+    /// deliver.
     pub fn progress(&self) -> Option<i64> {
         let dispatched = *self.dispatched.borrow();
         let synced = self.delivered >= self.history_until && self.queue.is_empty();

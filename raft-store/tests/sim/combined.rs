@@ -22,7 +22,7 @@ use super::network::MILLI;
 use super::world::World;
 use Fault::{BadBlock, Behind, Emptied, LostCurrent, LostLog, Off, Reverted, Spared};
 
-/// The number of writes that are acknowledged before the faults.
+/// The number of writes that the simulation makes before it injects faults, and that it later looks for to detect data loss.
 const KEPT: usize = 4;
 /// The time, in milliseconds, within which the cluster must begin to accept writes without interruption.
 const LIMIT: u64 = 45_000;
@@ -32,7 +32,7 @@ enum Fault {
     Spared,
     /// The member is powered off while the test makes its writes, so that it falls behind.
     Behind,
-    /// The member is powered off after the writes, and is started again after all other members.
+    /// The member is powered off after the test has made its writes, and is started again after all other members.
     Off,
     Reverted,
     /// The member's data is deleted, except for `store.json`.
@@ -290,7 +290,8 @@ fn kept(world: &mut World) -> usize {
     found.map_or(0, |response| response.kvs.len())
 }
 
-/// Returns whether the leader's health report names a directory with a member's diverged data, and that directory still contains its log.
+/// Returns whether the leader's health report warns of diverged data. The warning must name a directory into which a repair has moved a
+/// member's old data, and that directory must still contain the old log.
 fn has_alarm(world: &World) -> bool {
     let store = world.leader().and_then(|at| world.hosts[at].store());
     let members = store

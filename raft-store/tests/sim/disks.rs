@@ -399,8 +399,8 @@ pub fn repair_called_off(world: &mut World) {
     world.require_repair(observer, at, "Input/output error");
 }
 
-/// Makes the state hashes of two members differ, and checks that the third member, which needs a repair, receives a copy of neither
-/// member's data until an operator has removed one of the two.
+/// Simulates a three-member cluster in which two members have different state hashes and the third needs a repair. Checks that the third
+/// gets no copy of the data until an operator has removed one of the other two.
 pub fn dispute(world: &mut World) {
     let (wrong, right) = world.victim_and_observer();
     let third = 3 - wrong - right;

@@ -185,8 +185,8 @@ impl World {
         self.call(at, move |store| async move { store.move_leader(to).await });
     }
 
-    /// Compacts the store to a random revision that the simulation's watch with the index 0 has already passed. That watch must miss no
-    /// event, because the events of all other watches are checked against its events.
+    /// Compacts the store to a random revision that the simulation's first watch has already passed. That watch must miss no event, because
+    /// it is the reference against which all other watches are checked.
     fn compact(&mut self) {
         let (Some(at), next) = (self.any_serving(), self.history.lock().watches[0].next) else {
             return;

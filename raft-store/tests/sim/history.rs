@@ -77,7 +77,7 @@ pub struct Watched {
     pub key: Option<String>,
     /// The revision at which the watch resumes, or 0 before it has started.
     pub next: i64,
-    /// The ranges of revisions that the watch has received, each as its first and last revision.
+    /// The revision ranges that a simulated client's watch has received, each as its first and last revision.
     pub shown: Vec<(i64, i64)>,
     pub events: BTreeMap<i64, Vec<Change>>,
     pub attached: bool,

@@ -22,7 +22,7 @@ pub enum HostState {
     Over(String),
     /// The member was stopped, as by a service manager.
     Stopped,
-    /// The member has stopped so that its next start repairs it.
+    /// The member has stopped because its data is bad, and is repaired at its next start. The string is the reason.
     NeedsRepair(String),
 }
 
@@ -38,19 +38,20 @@ pub struct Host {
     /// The host's clock, in nanoseconds.
     now: u64,
     target: u64,
-    /// The number of nanoseconds by which the host's clock advances in one millisecond of world time.
+    /// The speed of a simulated host's clock: the number of nanoseconds that it advances in one millisecond of the simulation's global
+    /// time.
     rate: u64,
     /// The time on the host's clock until which the host is idle, unless an external event reaches it.
     idle_until: Cell<u64>,
-    /// The world time until which the host is paused.
+    /// The global simulation time until which the host is paused.
     pub stands_until: u64,
     /// The factor by which the host's disk is slowed down.
     pub slowness: u32,
-    /// The world time until which operations that began on a slow disk may still be running.
+    /// The global simulation time until which disk operations may still be running that began while the host's disk was slowed down.
     pub slow_until: u64,
     pub disk_hung: bool,
     pub disk_full: bool,
-    /// Whether writes fail because the disk is full and the reserve is used up as well.
+    /// Whether writes on this simulated host fail, because its disk is full and the store has also used up its reserved disk space.
     pub writes_fail: bool,
     /// Whether the test has tampered with the host's data. If a host without such tampering is repaired, the test counts that as a failure.
     pub tampered: bool,

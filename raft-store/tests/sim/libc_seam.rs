@@ -19,13 +19,13 @@ use parking_lot::RwLock;
 static UNREADABLE: RwLock<Vec<(u64, u64)>> = RwLock::new(Vec::new());
 
 thread_local! {
-    /// The clock of the running host in nanoseconds, or `None` on threads that are not simulated.
+    /// The clock of the simulated host that is running on this thread, in nanoseconds. It is `None` on threads that are not simulated.
     static CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
     /// The time up to which the clock of the simulated host that runs on this thread may advance.
     static LIMIT: Cell<u64> = const { Cell::new(0) };
     /// The simulated time until which the currently running host has nothing to do. It is `None` until that host becomes idle.
     static IDLE_UNTIL: Cell<Option<u64>> = const { Cell::new(None) };
-    /// The waker that is called when the running host becomes idle.
+    /// The waker that returns control to the simulator when the simulated host on this thread becomes idle.
     static ROOT: RefCell<Option<Waker>> = const { RefCell::new(None) };
     /// The state of the random number generator, or `None` on threads whose randomness is real.
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };

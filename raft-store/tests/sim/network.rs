@@ -27,14 +27,15 @@ struct Pipe {
     /// The chunks in transit, each with its arrival time.
     pieces: VecDeque<(u64, Bytes)>,
     bytes: usize,
-    /// The arrival time of the last chunk, before which no later chunk may arrive.
+    /// The arrival time of the last chunk that was written to this simulated connection. No later chunk may arrive before it, so the bytes
+    /// stay in order.
     last: u64,
-    /// The time at which a slow link has finished sending everything that was written.
+    /// The time at which a simulated slow link will have finished transmitting everything that has been written to this connection.
     sent: u64,
     /// The time at which the end of the stream arrives, once it is closed.
     closed: Option<u64>,
     reset: bool,
-    /// Whether one end has vanished without closing the connection.
+    /// Whether one end of this simulated connection has vanished without closing it.
     dead: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -76,7 +77,7 @@ pub struct State {
     listening: BTreeMap<String, Listening>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
-    /// Whether a host is losing power, so that its connections end without being closed.
+    /// Whether a simulated host is losing power right now. Its connections then vanish without their peers seeing them close.
     pub silent: bool,
     /// The hosts at which network events have arrived.
     poked: BTreeSet<usize>,
@@ -245,7 +246,7 @@ impl Net {
     }
 }
 
-/// The network as one host sees it.
+/// One host's handle to the simulated network. It implements `PeerNetwork` for the member on that host.
 struct HostNet {
     net: Net,
     host: usize,

@@ -58,7 +58,8 @@ impl World {
         });
     }
 
-    /// Requires that several writes in a row succeed without an election between them.
+    /// Runs the simulation until three writes in a row succeed at host `at` without an election between them. Panics if that does not
+    /// happen in time.
     pub fn require_steady_progress(&mut self, at: usize) {
         self.require(&format!("{} accepts writes steadily", name(at)), |world| {
             let term = world.term();
@@ -66,8 +67,8 @@ impl World {
         });
     }
 
-    /// Returns, for each voter that the member on the host `at` knows, the index of the simulated host that runs the voter. An element is
-    /// `None` if that voter is not serving on any host. The whole result is `None` if the host `at` has no running store.
+    /// Maps each voter that is known to the member on host `at` to the index of the simulated host that runs it, or to `None` if it is not
+    /// serving anywhere. Returns `None` if host `at` has no running store.
     fn voters(&self, at: usize) -> Option<Vec<Option<usize>>> {
         let store = self.hosts[at].store()?;
         let members = store.status().members;
@@ -75,7 +76,8 @@ impl World {
         Some(voters.map(|member| self.host_of(member)).collect())
     }
 
-    /// Ends all faults and waits until every member serves. Returns the voters' hosts in random order.
+    /// Ends all simulated faults, and waits until every member serves requests again. Returns the host indexes of the voters in random
+    /// order.
     pub fn calm(&mut self) -> Vec<usize> {
         self.net.heal(false);
         {
@@ -186,7 +188,8 @@ impl World {
         self.hosts[at].starts_at = 0;
     }
 
-    /// Requires that the health that the member at `observer` reports for the member at `at` satisfies `holds`.
+    /// Runs the simulation until `holds` is true for the health of the member on host `at`, as the member on host `observer` reports it.
+    /// Panics if that does not happen in time.
     pub fn require_health(
         &mut self,
         observer: usize,

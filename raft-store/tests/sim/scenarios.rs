@@ -28,7 +28,8 @@ const ALL: [Scenario; 15] = [
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
-/// A lasting fault: its name, and the function that applies it to a healthy cluster of three or more voters.
+/// A simulated fault that lasts until the cluster has recovered from it: its name, and the function that applies it to a healthy cluster of
+/// three or more voters.
 type Lasting = (&'static str, fn(&mut World));
 
 /// The simulated faults that last until the cluster has recovered from them, each with its name. Random runs choose among them, and each
@@ -55,7 +56,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
 }
 
 impl World {
-    /// Starts the hosts that are down, and returns the leader once all follow it.
+    /// Starts the simulated hosts that are down, waits until the cluster accepts a write, and returns the index of the leader's host.
     fn recover(&mut self) -> usize {
         self.hosts.iter_mut().for_each(|host| host.starts_at = 0);
         self.pass(2_000);
@@ -86,8 +87,8 @@ impl World {
         (self.net.now() - begun) / MILLI
     }
 
-    /// Takes down five leaders in turn, each by calling `end` with its index, and returns the median time for which writes were
-    /// unavailable.
+    /// Stops the current leader five times, each time by calling `end` with the index of its host. Returns the median time for which writes
+    /// were unavailable, in milliseconds.
     fn median_pause(&mut self, end: fn(&mut World, usize)) -> u64 {
         let mut pauses = [0; 5].map(|_| {
             let leader = self.recover();

@@ -24,7 +24,7 @@ pub struct Client {
     pub history: Shared,
     random: StdRng,
     count: u64,
-    /// The modification revisions that the client has seen, for use in compares.
+    /// For each key, the `mod_revision` that this simulated client last saw. The client uses it in the comparisons of its transactions.
     known: Vec<i64>,
 }
 
@@ -41,7 +41,7 @@ impl Client {
         }
     }
 
-    /// Runs operations until the client is told to stop.
+    /// Runs this simulated client: it makes random requests and records them in the history, until the simulation tells it to stop.
     pub async fn run(mut self) {
         loop {
             let pause = self.random.random_range(1..250);

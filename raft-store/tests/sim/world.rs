@@ -34,7 +34,7 @@ pub struct World {
     next_client: u64,
 }
 
-/// The slot for the result of a call that was made on a host.
+/// The result of a store call that runs on a simulated host. It is `None` until the call has finished.
 pub type Pending<T> = Arc<Mutex<Option<T>>>;
 
 impl World {
@@ -184,7 +184,7 @@ impl World {
         (0..self.hosts.len()).filter(serves).collect()
     }
 
-    /// The host that leads in the newest term.
+    /// Returns the index of the simulated host whose member is the leader in the newest term, if there is one.
     pub fn leader(&self) -> Option<usize> {
         let known = self
             .serving()
@@ -239,7 +239,8 @@ impl World {
         pending
     }
 
-    /// Advances time until a call is answered, for at most `millis` milliseconds.
+    /// Advances simulated time until the call `pending` has a result, and returns it. Returns `None` if there is none after `millis`
+    /// milliseconds.
     pub fn await_response<T>(&mut self, pending: &Pending<T>, millis: u64) -> Option<T> {
         for _ in 0..millis {
             if let Some(done) = pending.lock().expect("nobody panicked with it").take() {
@@ -265,7 +266,8 @@ impl World {
         None
     }
 
-    /// Ends all faults and waits until all members agree. Any remaining disagreement is a violation.
+    /// Ends all simulated faults, lets the cluster settle, and checks each member's data against the recorded history. Any remaining
+    /// difference is recorded as a violation.
     pub fn settle(&mut self) {
         self.calm();
         // Leases end, new members catch up.

@@ -81,8 +81,8 @@ fn end_of_log(bytes: &[u8]) -> usize {
 struct Recorded {
     base: PathBuf,
     log: Vec<u8>,
-    /// One entry for each acknowledged write. It holds the offset at which the durable log ended at that time, and all writes that had been
-    /// acknowledged by then.
+    /// One entry for each write that the recorded member acknowledged. It holds the offset at which the durable Raft log ended at that
+    /// moment, and all writes that had been acknowledged by then.
     acknowledged: Vec<(usize, Acknowledged)>,
 }
 

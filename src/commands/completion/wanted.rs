@@ -10,7 +10,8 @@ pub enum Wanted {
     Namespace,
     Master,
     Type,
-    /// The name of an object of the type `of`. In the word being completed, the name follows `prefix`.
+    /// The shell is completing the name of an object of the resource type `of`. `prefix` is the text that precedes the name in the same
+    /// word, such as `pod/`.
     Object {
         of: String,
         prefix: String,
@@ -19,7 +20,7 @@ pub enum Wanted {
 
 pub struct Question {
     pub wanted: Wanted,
-    /// The part of the last word that has been typed so far.
+    /// The word that the shell is completing, as far as it has been typed.
     pub begun: String,
     pub namespace: Option<String>,
     pub cluster: ClusterAccess,

@@ -22,7 +22,7 @@ use crate::commands::{etcd_client, runtime};
 /// page would be slow, because etcd counts all remaining keys for each page.
 const PAGE_KEYS: i64 = 250;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The smallest key. As the end of a range it means that the range has no upper bound.
+/// The smallest etcd key, a single zero byte. As a `range_end` it means that the range has no upper bound.
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;

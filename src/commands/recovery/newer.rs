@@ -15,7 +15,8 @@ use crate::commands::local_master::LocalMaster;
 /// local file.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Warns if the continuous backup goes beyond the snapshot's `revision`, and asks for confirmation if there is a terminal.
+/// Warns if the continuous backup is newer than the snapshot that is about to be restored, whose revision is `revision`. On a terminal, it
+/// also asks for confirmation.
 pub async fn check(master: &LocalMaster, s3: &S3Args, revision: i64) -> Result<()> {
     let found = match listed(master, s3).await {
         Ok(found) => found,

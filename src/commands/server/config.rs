@@ -12,9 +12,9 @@ use super::{ResolvedConfig, address};
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
 
-/// Sets this process's Kubernetes version and feature gates to the cluster's `features`, and returns the security settings that apply with
-/// them. The settings may have to be reloaded, because they were first loaded before the store was read, with the features that this
-/// machine last knew.
+/// Sets this process's Kubernetes version and feature gates to the cluster's `features`, and returns the API server's security settings.
+/// Those were loaded before the store was read, with the features that this machine last knew, so they are reloaded if the cluster's
+/// features differ.
 pub(super) fn adopt_features(
     args: &ServerArgs,
     resolved: &ResolvedConfig,

@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 use super::{Lifetime, Opened, ResolvedConfig, address};
 use crate::cli::ServerArgs;
 
-/// An agent that was started before its master had a quorum.
+/// A master's own node agent that was started before the master's store had a quorum.
 pub(super) struct EarlyAgent {
     pub shutdown: node::Shutdown,
-    /// The settings that the agent uses: at first those on disk, and the cluster's once they are known.
+    /// The cluster settings that the master's node agent uses. They start as the copy stored on disk, and are replaced with the cluster's
+    /// current settings once those can be read.
     settings: watch::Sender<ClusterSettings>,
 }
 

@@ -1,4 +1,4 @@
-//! A node agent's end of a tunnel, in memory.
+//! A fake node agent for tests, which serves the agent's end of an HTTP/2 tunnel over an in-memory connection.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

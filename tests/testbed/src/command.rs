@@ -1,4 +1,4 @@
-//! Running a program to its end, with its output as text.
+//! Helpers that run a program to completion and capture its output as text.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -14,7 +14,8 @@ pub struct Output {
 }
 
 impl Output {
-    /// Returns the standard output if the program succeeded, and otherwise its standard error as the error.
+    /// Returns the standard output if the program succeeded. Otherwise it returns an error that holds both its standard output and its
+    /// standard error.
     pub fn ok(self) -> Result<String> {
         if !self.success {
             bail!("{}{}", self.stdout, self.stderr);

@@ -1,5 +1,5 @@
-//! A testbed that outlives the command which started it. Its state is in one directory, where scripts find for each process
-//! `NAME.pid` and `NAME.log`, and for each machine the data directory `NAME`.
+//! A test cluster whose processes outlive the command that started them. Its state is in one directory. Scripts find there the files
+//! `NAME.pid` and `NAME.log` for each process, and the data directory `NAME` for each machine.
 
 mod daemon;
 
@@ -89,7 +89,7 @@ fn existing(file: &Path) -> Result<PathBuf> {
     Ok(std::path::absolute(file)?)
 }
 
-/// The testbed of one directory.
+/// A handle to a test cluster whose processes outlive the command that started them. Its state is stored in one directory.
 pub struct Detached {
     directory: PathBuf,
     logs: PathBuf,
@@ -104,7 +104,8 @@ impl Detached {
         })
     }
 
-    /// Creates the testbed, or starts those of its machines again that have ended. Returns when the cluster is complete.
+    /// Creates the test cluster or, if it exists, restarts those of its machines that have stopped. Returns when all masters vote and all
+    /// nodes are Ready.
     pub fn up(&self, wanted: Setup) -> Result<()> {
         let setup = self.load_or_create(wanted.resolve()?)?;
         let machines = setup.plan.machines();
@@ -201,7 +202,7 @@ impl Detached {
         })
     }
 
-    /// Waits until the check passes, and fails at once if one of the machines ends.
+    /// Waits until `check` succeeds. Fails at once if the Xebec process of one of `machines` exits.
     fn wait(&self, what: &str, machines: &[Planned], check: impl Fn() -> Result<()>) -> Result<()> {
         eprintln!("==> Waiting for {what}");
         let ended = eventually(what, START_TIMEOUT, || {

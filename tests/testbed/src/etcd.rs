@@ -38,7 +38,7 @@ impl Program {
         }
     }
 
-    /// Returns the command that starts the program with little logging.
+    /// Returns the command that starts this server, etcd or `xebec store`, with a log level that keeps it quiet.
     pub(crate) fn command(self) -> Result<Command> {
         let program = match self {
             Program::Etcd34 => etcd_3_4("etcd")?,

@@ -25,7 +25,7 @@ pub enum Fault {
     SlowDisk(Duration),
     /// The disk of the data directory has no byte left.
     FullDisk,
-    /// The time of day is wrong by this much.
+    /// The machine's wall clock is off by `seconds`.
     ClockJump { seconds: i64 },
     /// The process gets SIGSTOP.
     Pause,

@@ -23,7 +23,8 @@ pub fn script(name: &str) -> PathBuf {
     repository().join("scripts").join(name)
 }
 
-/// Returns the path of a build artifact of the same profile as this program or test. The file may be missing.
+/// Returns the path of the build artifact `name` in the same Cargo profile directory as this program or test, such as `target/debug`. The
+/// file may be missing.
 pub fn beside(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let mut folders = own.ancestors().skip(1);

@@ -99,7 +99,8 @@ impl FreshMachine {
         })
     }
 
-    /// Returns a command that runs `script` outside the machine, with the machine's folder as `$1`.
+    /// Returns a command that runs the shell `script` on the real host rather than inside the simulated machine. The script gets the folder
+    /// with the machine's files as `$1`.
     fn outside(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-euc", script, "sh"]);

@@ -27,12 +27,13 @@ const NODE_DISK_BYTES: u64 = 2 << 30;
 /// A host with a Xebec process and its data. Its containers are removed when it is dropped.
 pub struct Machine {
     pub process: Option<Process>,
-    /// The binary that is started, which is another version of `xebec` if a test says so.
+    /// The path of the `xebec` binary that this machine runs. A test may set it to another version.
     pub program: PathBuf,
     pub arguments: Vec<String>,
     /// Additional environment variables of the Xebec process.
     pub environment: Vec<(String, String)>,
-    /// The data directory: the machine's directory itself, or a folder on the disk that is mounted in it.
+    /// Xebec's data directory on this test machine. It is the machine's temporary directory itself or, if a test disk is mounted there, a
+    /// folder on that disk.
     data_dir: PathBuf,
     directory: tempfile::TempDir,
     pub host: Host,

@@ -18,7 +18,8 @@ const LINKS: &str = "/sys/class/net";
 const BRIDGE_MAC: &str = "02:00:00:00:01:00";
 /// The name prefix of the bridge of [`Network::of_this_process`], which is followed by the process id.
 const PROCESS_BRIDGES: &str = "xc";
-/// The first two bytes of the addresses of [`Network::of_this_process`], which hardly anything else on a test machine uses.
+/// The first two bytes of the IPv4 addresses in a network from [`Network::of_this_process`]. Hardly anything else on a test machine uses
+/// this range.
 const PROCESS_RANGE: [u8; 2] = [172, 30];
 
 /// The counter that gives each test network created in this sandbox its own number.
@@ -59,8 +60,8 @@ impl Network {
         }
     }
 
-    /// Creates a network with this bridge and address prefix. The bridge's name may have at most 11 bytes, since the names of its hosts'
-    /// devices add four.
+    /// Creates a test network with the bridge device `bridge` and the /24 prefix `prefix`. The bridge's name may have at most 11 bytes,
+    /// because each host's device name appends four bytes to it, and Linux allows 15.
     pub(crate) fn create(bridge: &str, prefix: [u8; 3]) -> Result<Self> {
         ip(&format!(
             "link add {bridge} address {BRIDGE_MAC} type bridge"
@@ -182,7 +183,8 @@ pub(crate) fn remove_named(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
     Ok(())
 }
 
-/// Removes the networks whose process is gone. With the same addresses on two bridges, calls would go to the wrong hosts.
+/// Removes the test networks that were created by processes that no longer exist. A new network could otherwise get the same addresses, and
+/// its traffic would go to the wrong hosts.
 fn remove_abandoned() -> Result<()> {
     let owner = |name: &str| -> Option<u32> {
         let process = name.strip_prefix(PROCESS_BRIDGES)?.split('-').next()?;
@@ -197,7 +199,8 @@ fn process_byte() -> u8 {
     (std::process::id() % 200) as u8
 }
 
-/// Returns the third byte of the first /24 of [`PROCESS_RANGE`] in which this machine has no address, searching from `start` on.
+/// Picks an unused /24 subnet within [`PROCESS_RANGE`], and returns its third byte. A subnet is unused if it contains none of `addresses`.
+/// The search begins at the third byte `start`.
 fn free(addresses: &[Ipv4Addr], start: u8) -> Option<u8> {
     let [first, second] = PROCESS_RANGE;
     let mut candidates = (0..=u8::MAX).map(|step| start.wrapping_add(step));

@@ -12,7 +12,7 @@ use crate::command::output;
 use crate::flags;
 use crate::kubectl::{Kubectl, kubectls};
 
-/// How long each step of a start may take on a busy machine.
+/// The timeout for each step of starting a test cluster. It is long enough for a busy machine.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The masters and agents of a cluster. `master-N` has the address that ends with 10 + N, and `agent-N` that with 20 + N.
@@ -35,7 +35,7 @@ pub struct Plan {
     pub agent_flags: Vec<String>,
 }
 
-/// One machine of a plan.
+/// The description of one machine of a test cluster, as a `Plan` defines it.
 pub(crate) struct Planned {
     pub name: String,
     /// The last byte of the machine's IP address.
@@ -125,7 +125,7 @@ impl<'a> Admin<'a> {
         self.xebec(&["status", "--check=api"]).map(drop)
     }
 
-    /// Fails unless all masters of the plan vote, and all its nodes are Ready.
+    /// Fails unless the cluster that `plan` describes is completely up: every master is a voter, and every node is Ready.
     pub fn check_complete(&self, plan: &Plan) -> Result<()> {
         if plan.masters > 1 {
             let members = self.xebec(&["member", "list"])?;

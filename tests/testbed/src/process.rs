@@ -28,7 +28,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts the command, and appends its output to `log`. When it is dropped, the log is printed and checked for debug text.
+    /// Starts the command, and appends its output to `log`. When the returned process is dropped, the log is printed, and the test fails if
+    /// Xebec has logged Rust `Debug` output.
     pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
         Ok(Self {
             child: spawn(command, log)?,

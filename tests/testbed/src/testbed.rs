@@ -65,7 +65,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// Adds a fault of the machine with this index to those that are in effect. It lasts until [`Testbed::heal`].
+    /// Injects `fault` into the machine with this index, in addition to any faults that are already in effect. It lasts until
+    /// [`Testbed::heal`] is called.
     pub fn inject(&mut self, index: usize, fault: Fault) -> Result<()> {
         let machine = self.machines.get_mut(index).context("no such machine")?;
         self.faults.push((index, fault));
@@ -129,7 +130,7 @@ impl Testbed {
 }
 
 impl Drop for Testbed {
-    /// Ends all faults first, because a paused or isolated machine could not stop cleanly.
+    /// Ends all injected faults before the testbed's machines are dropped, because a paused or isolated machine could not stop cleanly.
     fn drop(&mut self) {
         if !self.faults.is_empty()
             && let Err(error) = self.end_faults()
@@ -143,7 +144,7 @@ fn admin(machine: &Machine) -> Admin<'_> {
     Admin::new(&machine.program, machine.data_dir())
 }
 
-/// The quality of the path between two machines.
+/// The packet loss and round-trip time that are injected between two test machines.
 #[derive(Debug, Default, PartialEq)]
 struct Link {
     loss_percent: u64,

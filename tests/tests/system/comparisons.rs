@@ -20,8 +20,9 @@ fn compare(subject: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the script `compare_{subject}.py` against Xebec's control plane. For the subject `controllers`, the environment variable
-/// `COMPARISONS_RECORD` is not passed to the script, because the long tests record those scenarios separately, all in one run.
+/// Runs the script `compare_{subject}.py`, which compares Xebec's control plane with upstream's behaviour. For the subject `controllers` it
+/// removes `COMPARISONS_RECORD` from the script's environment, because the long tests record upstream's results for those scenarios
+/// separately, all in one run.
 fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
     ensure_root_in_sandbox()?;
     let script = format!("tests/tests/system/comparisons/compare_{subject}.py");

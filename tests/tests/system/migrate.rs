@@ -11,7 +11,8 @@ use tests::{Cluster, binary, contains, ensure_root_in_sandbox, eventually, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The paths and contents of the files of a k3s machine. `HERE` stands for a temporary directory. The sandbox has a `/run` of its own.
+/// The paths and contents of the files that simulate a k3s installation. `HERE` stands for a temporary directory. The file in `/run` does
+/// not touch the host, because the test's sandbox has its own `/run`.
 #[rustfmt::skip]
 const K3S: [(&str, &str); 10] = [
     ("/run/systemd/system/k3s.service", "[Service]\nEnvironmentFile=-HERE/env\nExecStart=/usr/local/bin/k3s \\\n server \\\n\t'-c' 'HERE/config.yaml' \\\n\t'--kubelet-arg' 'max-pods=250' --node-name=last \\\n\n"),

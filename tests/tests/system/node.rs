@@ -1,4 +1,4 @@
-//! Nodes that run real containers.
+//! System tests of nodes that run real containers.
 
 mod agent;
 mod basics;

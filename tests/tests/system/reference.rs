@@ -34,7 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(420);
 pub struct Settings {
     /// The binary under test.
     pub build: PathBuf,
-    /// The binary that the cluster begins with. Without one, it begins with `build`.
+    /// The released `xebec` binary with which the cluster is first installed, before it is upgraded. If it is `None`, the cluster starts
+    /// with `build`, the binary under test.
     pub release: Option<PathBuf>,
     /// A folder with additional programs to run in the cluster, as image archives (`*.tar`) and manifests (`*.yaml`).
     pub further_programs: Option<PathBuf>,

@@ -78,8 +78,8 @@ fn third_party_software_in_pods_keeps_working_when_the_leading_master_is_killed(
     all(|(name, _, goes_on)| (name, goes_on), &kubectls[1..])
 }
 
-/// Runs `step` for all tested programs. The steps run concurrently, because each spends most of its time waiting. They are distributed over
-/// `masters` round-robin.
+/// Runs one test step for each of the tested applications. `step` selects that step from an application's entry. The steps run
+/// concurrently, because each spends most of its time waiting, and are distributed over `masters` round-robin.
 fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Result<()> {
     std::thread::scope(|scope| {
         let steps = SOFTWARE.map(step).into_iter().zip(masters.iter().cycle());

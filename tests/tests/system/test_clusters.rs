@@ -1,4 +1,4 @@
-//! Clusters that exist for one test: `xebec envtest` and `xebec run`.
+//! Tests of `xebec envtest` and `xebec run`, which start clusters that exist for one test.
 
 mod envtest;
 mod real_node;
@@ -47,8 +47,8 @@ impl Home {
         self.0.path().join(name)
     }
 
-    /// Returns a command that runs `program` with the arguments in `words` and with this directory as its `HOME`. It runs as the user that
-    /// runs the test, and does not switch to the non-root user.
+    /// Returns a command that runs `program` with the arguments in `words` and with this directory as its `HOME`. It runs as the test's own
+    /// user, even if that is root.
     fn privileged(&self, program: impl AsRef<Path>, words: &str) -> Command {
         let mut command = Command::new(self.path(program));
         command

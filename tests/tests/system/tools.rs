@@ -16,7 +16,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{Cluster, Output, binary, contains, run, token};
 
-/// Every command that queries the API and exits by itself, each with a part of its output when it has reached the cluster.
+/// Every `xebec` command that queries the API and exits by itself. Each comes with a text that its output contains if it has reached the
+/// cluster.
 const COMMANDS: [(&str, &str); 9] = [
     ("status", "API: ready"),
     ("token create", "K10"),

@@ -64,7 +64,7 @@ async fn respond(mut stream: TcpStream, health: String) -> std::io::Result<()> {
     stream.write_all(response.as_bytes()).await
 }
 
-/// The data directory of the program that replaces etcd under envtest. The API server keeps its objects there while it is stopped. The
+/// The data directory of the fake `etcd` that Xebec provides for envtest. The API server keeps its objects there while it is stopped. The
 /// directory is locked, so that only one API server uses it.
 pub struct DataDir {
     file: PathBuf,
@@ -106,7 +106,7 @@ impl DataDir {
         Ok(state)
     }
 
-    /// Saves the objects, unless the test has removed the directory.
+    /// Saves the API server's objects in the data directory of envtest's fake etcd, unless the test has removed that directory.
     pub fn save(&self, state: &State) -> Result<()> {
         if self.file.parent().is_some_and(Path::exists) {
             state.write(State::create_file(&self.file)?)

@@ -18,9 +18,10 @@ use super::{ADDRESS, DATA, NAME, cgroups, mounts};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs as the node's init process: reads a join token from standard input, and runs the agent until it exits or the input is closed. This
-/// process must be single-threaded. It prints a line when the images are imported. `problems` returns the failed checks of the agent with
-/// the given data directory.
+/// Runs as the init process of a test node. It reads a join token from standard input, and runs the agent until the agent exits or the
+/// input is closed. It prints a line when the container images are imported. The process must be single-threaded.
+///
+/// `problems` takes the agent's data directory, and returns the agent's failed checks.
 pub fn init(
     directory: &Path,
     agent_flags: &[OsString],
@@ -109,7 +110,8 @@ fn isolate(directory: &Path) -> Result<()> {
     mounts::isolate(directory, &hierarchies)
 }
 
-/// Reaps orphans until the agent has ended, and then ends all processes.
+/// Reaps orphaned processes, as the init process of a test node. When the process `agent` ends, it kills all other processes in the PID
+/// namespace.
 fn reap(agent: Pid) {
     loop {
         match wait() {

@@ -11,7 +11,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::cgroups::{self, Hierarchy};
 use super::network;
 
-/// The entries of `/var/lib` in which the host keeps its own node's state, if the host runs a node apart from the test node.
+/// The entries of `/var/lib` that hold a Kubernetes node's state. They are hidden from the test node, because the host machine may run a
+/// node of its own.
 const NODE_STATE: [&str; 4] = ["cni", "containerd", "kubelet", "xebec"];
 /// The directories that hold a node's configuration. They are hidden from the test node, because the host machine may run a node of its
 /// own.

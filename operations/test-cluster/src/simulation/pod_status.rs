@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{condition, set_condition};
 
-/// The annotation by which a test chooses the phase that a pod advances to.
+/// The annotation with which a test chooses the phase that a simulated pod advances to.
 const PHASE: &str = "xebec.io/simulated-phase";
 const INVALID_PHASE: &str = "InvalidSimulatedPhase";
 

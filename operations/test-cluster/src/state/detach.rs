@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use crate::{real_node, simulation};
 
-/// The keys of the objects that refer to the former API server. The new API server creates them again.
+/// The storage keys of the objects in a saved cluster state that refer to the original cluster's API server. The test cluster's API server
+/// creates them again.
 const OF_THE_API_SERVER: [&str; 3] = [
     "/registry/services/endpoints/default/kubernetes",
     "/registry/configmaps/kube-public/cluster-info",

@@ -58,7 +58,7 @@ fn named_target_ports(spec: &Value) -> Value {
         .collect()
 }
 
-/// Returns the status and the reason if the load balancer serves the Service only partly or not at all.
+/// Returns a short status and an explanation if the Service's load balancer serves it only partly or not at all.
 fn balancer_problem(service: &Value) -> Option<(&'static str, String)> {
     let Some(first) = service.list(&["status", "loadBalancer", "ingress"]).first() else {
         let why = condition(service, "xebec.io/LoadBalancer", "False");

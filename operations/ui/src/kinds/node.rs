@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{condition, quantity};
 use crate::row::{Level, Row};
 
-/// Conditions that are a problem when they are true, each with its fix.
+/// The Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
 const BAD_WHEN_TRUE: [(&str, &str); 4] = [
     (
         "DiskPressure",

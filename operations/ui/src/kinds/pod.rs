@@ -59,7 +59,7 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         .with("phase", pod.text(&["status", "phase"]))
 }
 
-/// Returns, for each container that sets the resources `field`, a text such as `web: cpu 100m, memory 64Mi`.
+/// Returns a text such as `web: cpu 100m, memory 64Mi` for each container that sets `field` (`requests` or `limits`) in its `resources`.
 fn resources(pod: &Value, field: &str) -> Value {
     let texts = pod
         .list(&["spec", "containers"])

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::condition;
 use crate::row::{Level, Row};
 
-/// Fills in the row of a Deployment, StatefulSet or DaemonSet.
+/// Fills in the UI table row for a Deployment, StatefulSet or DaemonSet.
 pub fn replicated(row: Row, object: &Value) -> Row {
     let count = |field: &str| object.number(&["status", field]).unwrap_or(0);
     let (ready, desired) = match object.number(&["spec", "replicas"]) {

@@ -19,7 +19,7 @@ use super::permissions::{Operation, Permissions};
 use super::state::{AuthState, ROOT, User, require};
 use crate::front::Front;
 
-/// The maximum number of attempts for a request while users and roles change concurrently.
+/// The maximum number of attempts at a request that keeps failing because etcd's users and roles are changed concurrently.
 pub(super) const ATTEMPTS_LIMIT: usize = 16;
 
 type Decision = Result<(), AuthError>;
@@ -45,7 +45,7 @@ pub(crate) struct Access<'a> {
     store: &'a Store,
     snapshot: &'a Snapshot,
     name: &'a str,
-    /// The caller's user, or `None` if a certificate names a user who does not exist.
+    /// The stored etcd user that the caller authenticated as, or `None` if the client certificate names a user who does not exist.
     user: Option<&'a User>,
     /// Whether the caller's JWT is older than the last change of users and roles, in which case it grants access to no keys.
     is_outdated: bool,
@@ -156,8 +156,8 @@ impl Front {
         Err(AuthError::OldRevision)
     }
 
-    /// Runs `check` against the stored users and roles, and returns the version of them with which it authorized the caller. Before the
-    /// member rejects a caller, it catches up with the leader and checks again, because the token or the permission may just have been
+    /// Authorizes the caller by running `check` against the stored users and roles, and returns the users and roles that were used. Before
+    /// the member rejects a caller, it catches up with the leader and checks again, because the token or the permission may just have been
     /// granted on another member.
     pub(crate) async fn authorize(
         &self,

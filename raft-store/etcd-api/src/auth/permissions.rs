@@ -1,4 +1,4 @@
-//! The keys that a user's roles cover together.
+//! Merges the permissions of a user's roles into the key ranges that the user may read and write.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/auth/range_perm_cache.go`.
 

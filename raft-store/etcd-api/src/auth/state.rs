@@ -33,7 +33,7 @@ pub(super) struct User {
     pub roles: Vec<String>,
     #[prost(message, optional, tag = "4")]
     options: Option<UserAddOptions>,
-    /// The revision before which the user's tokens are invalid. etcd has no such field.
+    /// The user's tokens are invalid if they were issued before this auth revision. etcd has no such field.
     #[prost(uint64, tag = "100")]
     pub tokens_since: u64,
 }

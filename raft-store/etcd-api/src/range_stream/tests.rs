@@ -42,7 +42,7 @@ async fn open(front: &Front, request: &pb::RangeRequest) -> Result<Chunks, Statu
     Ok(opened?.into_inner())
 }
 
-/// Merges the chunks as a client does.
+/// Merges the chunks of a `RangeStream` response into one `RangeResponse`, as a client does.
 async fn merged(
     mut chunks: impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Unpin,
 ) -> Result<pb::RangeResponse, Status> {

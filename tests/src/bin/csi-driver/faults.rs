@@ -1,4 +1,5 @@
-//! Fault injection for the driver: a file in the folder `faults` that is named after a call decides how the next such call ends.
+//! Fault injection for the test CSI driver. To make the next call of a CSI method fail, hang or crash, a test creates a file with that
+//! call's name in the folder `faults`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ const FAULTS: [(&str, Moment, Fault); 6] = [
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Moment {
-    /// The fault strikes before the call has done any work.
+    /// The fault is injected before the CSI call has done any work.
     Before,
     /// The fault strikes after the call has done all its work, so the caller never learns of the result.
     After,
@@ -26,7 +27,7 @@ enum Moment {
 #[derive(Clone, Copy)]
 enum Fault {
     Fail,
-    /// The call never ends.
+    /// The CSI call never returns.
     Hang,
     Crash,
 }

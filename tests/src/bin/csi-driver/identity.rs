@@ -52,7 +52,7 @@ impl Identity for Plugin {
     }
 }
 
-/// The registration service, which answers the agent that has found the plugin's socket.
+/// The test CSI driver's plugin registration service. The node agent calls it after finding the driver's socket.
 pub struct Registrar {
     pub driver: String,
     pub endpoint: PathBuf,

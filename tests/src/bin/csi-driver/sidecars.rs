@@ -29,9 +29,9 @@ use xebec_proto::csi::controller_client::ControllerClient;
 use xebec_proto::csi::volume_capability::access_mode::Mode;
 use xebec_proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 
-/// How long the driver may take for a call.
+/// How long the sidecars wait for the test CSI driver to answer a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before a failed step is retried.
+/// How long the test CSI driver's sidecars wait before they retry a failed step.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Sidecars {
@@ -40,7 +40,7 @@ struct Sidecars {
     channel: Channel,
 }
 
-/// A wrapper that gives an error the type that `Controller` requires.
+/// Wraps an `anyhow::Error` so that it implements `std::error::Error`, which kube's `Controller` requires.
 #[derive(Debug)]
 struct Failed(anyhow::Error);
 
@@ -161,7 +161,7 @@ impl Sidecars {
     }
 }
 
-/// Adds the finalizer to an object or removes it, as `wanted` says.
+/// Adds `finalizer` to `object` if `wanted` is true, and otherwise removes it.
 async fn set_finalizer<K>(api: &Api<K>, object: &K, finalizer: &str, wanted: bool) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug,

@@ -1,5 +1,5 @@
-//! The test device plugin. It prefers to allocate its last devices, requests `PreStartContainer` calls, and registers again when its socket
-//! is removed.
+//! A device plugin for tests. It names the last available devices as its preferred allocation, asks for `PreStartContainer` calls, and
+//! registers again when its socket is removed.
 
 use std::path::Path;
 

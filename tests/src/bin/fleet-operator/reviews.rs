@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, convert};
 
-/// Returns the response to a review that was sent to `path`, or `None` if no webhook has that path.
+/// Returns the test operator's response to an admission or conversion review that was sent to `path`, or `None` if no webhook has that
+/// path.
 pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> {
     let parsed = |answer: fn(AdmissionRequest<Fleet>) -> AdmissionResponse| {
         let review: AdmissionReview<Fleet> = serde_json::from_slice(review)?;

@@ -16,7 +16,8 @@ const NANOS: i64 = 1_000_000_000;
 
 type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
 
-/// Returns the clock offset from the memory-mapped file, which stays mapped for the life of the process.
+/// Returns the clock offset that a test has set in the file `$CLOCK_OFFSET_FILE`. The file is memory-mapped, and stays mapped for the life
+/// of the process.
 fn shared() -> Option<&'static AtomicI64> {
     static SHARED: OnceLock<Option<&'static AtomicI64>> = OnceLock::new();
     *SHARED.get_or_init(|| {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The longest delay that a test can request.
+/// The longest delay that a test can add to each `fsync`.
 const MAX_DELAY: Duration = Duration::from_secs(60);
 
 fn delay() {

@@ -93,7 +93,7 @@ impl Daemon {
         Ok(tail(&self.record()?.launch.log, SHOWN_LINES))
     }
 
-    /// Starts the daemon in a session of its own. Changes that `only_now` makes to the command do not apply to later starts.
+    /// Starts the daemon with `setsid`, and records its command for later restarts. `only_now` may change the command for this start only.
     pub fn start(&self, launch: Launch, only_now: impl FnOnce(&mut Command)) -> Result<()> {
         let mut command = command_in(launch.namespace.as_deref(), "setsid");
         command.arg(&launch.program).args(&launch.arguments);

@@ -134,7 +134,8 @@ async fn forward(
     }
 }
 
-/// Routes what `host` sends to `peer` into a new TUN device.
+/// Creates a TUN device on `host`, and routes the packets that `host` sends to `peer` into it. Returns the device, from which those packets
+/// can be read.
 fn divert(host: &Host, peer: &Host) -> Result<File> {
     ensure!(can_delay(), "delaying packets needs {TUN}");
     let namespace = host.namespace();

@@ -19,15 +19,16 @@ pub enum Resource {
     Inodes,
 }
 
-/// A small test disk that belongs to a folder. It is mounted at `data` in that folder, and its image, if it has one, is the file `disk` in
-/// that folder.
+/// A small file system for a test, kept in one folder. It is mounted at the subfolder `data`. If it is backed by an image, that is the file
+/// `disk` in the same folder.
 pub struct Disk {
     mount_point: PathBuf,
     image: PathBuf,
 }
 
 impl Disk {
-    /// Returns a handle to the disk of `folder`. It mounts nothing yet, and nothing is unmounted when the value is dropped.
+    /// Returns a handle to the test disk that is kept in `folder`. It mounts nothing yet, and nothing is unmounted when the value is
+    /// dropped.
     pub fn of(folder: &Path) -> Self {
         Self {
             mount_point: folder.join("data"),

@@ -20,7 +20,8 @@ pub struct Preload {
 }
 
 impl Preload {
-    /// Returns a handle to the control files in `folder`. The folder must exist before any other call, and its path must be absolute.
+    /// Returns a handle to the files in `folder` that set a process's injected fsync delay and clock offset. The folder must exist before
+    /// any other call, and its path must be absolute.
     pub fn of(folder: &Path) -> Self {
         Self {
             delay_file: folder.join("fsync-delay"),

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::{Cluster, Kubectl, contains, eventually, kubectls};
 
-/// The timeout for things that become available shortly after a start.
+/// How long a test waits for objects and endpoints that appear shortly after the control plane has started.
 const START: Duration = Duration::from_secs(20);
 
 const DEPLOYMENT: &str = "

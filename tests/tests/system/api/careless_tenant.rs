@@ -4,8 +4,8 @@
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};
 
-/// A regular expression that selects the quick test cases by name. They include the objects of every kind with the highest numeric values,
-/// and the largest objects of the most expensive kinds.
+/// A regular expression that selects the quick cases of `tests/tenants` by name. They include an object of every kind with its numeric
+/// fields at their maximum, and the largest allowed objects of the kinds that are most expensive to process.
 const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]

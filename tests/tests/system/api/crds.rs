@@ -9,7 +9,7 @@ use regex::Regex;
 use serde_json::{Map, Value, json};
 use tests::{Cluster, Kubectl, contains, eventually};
 
-/// Candidate strings for schema fields that must match a pattern.
+/// The sample strings that the test tries for a CRD field whose schema requires a pattern.
 const TEXTS: [&str; 5] = [
     "a",
     "10m",

@@ -11,18 +11,18 @@ use tests::repository;
 /// Who is responsible for removing a finalizer, annotation, label or taint, or for keeping it correct.
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// The owner is the code in the named source file. The path is relative to the repository's root.
+    /// The code in the named source file is responsible for removing or updating this label, annotation or other metadata. The path is
+    /// relative to the repository's root.
     By(&'static str),
-    /// The code that removes or updates the metadata entry is in the source file that the first field names. That file refers to the
-    /// entry's name only through the constant that the second field names.
+    /// Names the code that is responsible for removing or updating a label, annotation or finalizer, if that code uses a constant for its
+    /// name. The first field is the source file, and the second is the name of the constant.
     ByConstant(&'static str, &'static str),
     /// No code needs to update or remove the metadata entry: it stays correct as long as its object exists, and is deleted with the object.
     WithObject,
     /// The user is responsible for removing or updating this label, annotation or other metadata. Xebec only reads the value, or records
     /// what a user chose.
     User,
-    /// The name is not used as a label, annotation or other metadata on objects. It is the name of a type, a signer or a resource, or a key
-    /// in the audit log.
+    /// The name is not a label, annotation or other object metadata. It names a type, a signer, a resource or a key in the audit log.
     NoMark,
 }
 use End::{By, ByConstant, NoMark, User, WithObject};

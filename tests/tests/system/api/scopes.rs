@@ -12,7 +12,7 @@ use tests::Cluster;
 const SEED: u64 = 0x5eed;
 const STEPS: usize = 250;
 
-/// Returns a deterministic pseudo-random sequence of steps (SplitMix64).
+/// Returns a deterministic sequence of pseudo-random test steps from the seed `state`, generated with SplitMix64.
 fn steps(mut state: u64) -> impl Iterator<Item = Step> {
     std::iter::from_fn(move || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

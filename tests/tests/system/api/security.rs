@@ -18,8 +18,9 @@ use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 
 /// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A marker text that must not appear anywhere on disk. A second text serves as the test's control, and must appear there. The datastore
-/// compresses repeated text, so the two texts have nothing in common with each other or with the rest of an object.
+/// A text that the test stores in a Secret, and that must not appear anywhere on disk. A second text, `CONTROL`, must appear there, which
+/// proves that the search works. The datastore compresses repeated text, so the two have nothing in common with each other or with the rest
+/// of an object.
 const MARKER: &str = "Qz7Xk2Jw9Vb4Hy6Zq1Wj8Kx3";
 const CONTROL: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 
@@ -241,8 +242,8 @@ async fn anonymous_users_can_read_only_public_paths_and_the_signed_cluster_info_
     refused(&wrong, "GET", "/version", Value::Null, 401, "Unauthorized").await
 }
 
-/// Checks token discovery as kubeadm does: the kubeconfig is trusted if the signature under the token's id was made with the token's
-/// secret.
+/// Performs kubeadm's token-based discovery with a new join token. It checks that the kubeconfig in the ConfigMap `cluster-info` has a JWS
+/// signature for the token's id, and that this signature was made with the token's secret.
 async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<()> {
     let token = xebec(cluster, &["token", "create"])?;
     let (_, bootstrap) = token.trim().split_once("::").context("a token")?;

@@ -15,7 +15,8 @@ fn apply_crd(kubectl: &Kubectl, storage: &str) -> Result<()> {
     kubectl.run_with("apply -f -", &crd.to_string()).map(drop)
 }
 
-/// Runs a migration, and returns the resourceVersions of the objects after it.
+/// Creates the StorageVersionMigration `name` for the test's custom resource, and waits until it has succeeded. Returns the
+/// resourceVersions that the objects have afterwards.
 fn migrate(kubectl: &Kubectl, name: &str) -> Result<String> {
     let migration = json!({"apiVersion": "storagemigration.k8s.io/v1", "kind": "StorageVersionMigration", "metadata": {"name": name},
         "spec": {"resource": {"group": "example.com", "resource": "things"}}});

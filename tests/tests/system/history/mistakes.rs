@@ -1,5 +1,5 @@
-//! Tests that a mistake that consists of many changes is undone as a whole, and that an undo never guesses when a name could refer to two
-//! different changes.
+//! Tests that `xebec undo` reverts a mistake as a whole even if it consists of many changes. Also tests that it never guesses when a name
+//! could refer to two different changes.
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use tests::{Kubectl, Network};
 use super::{changes, fails, get, until, xebec};
 use crate::masters::continuous_backup::{await_backup, prepare, start, three_masters};
 
-/// The key of an object: the namespace and name of a ConfigMap, or the name of a Namespace and an empty string.
+/// Identifies an object in the test's model. It is `(namespace, name)` for a ConfigMap, and `(name, "")` for a Namespace.
 type Key = (String, String);
 type State = BTreeMap<Key, Object>;
 
@@ -43,11 +43,11 @@ enum Undoable {
 #[derive(Default)]
 struct Model {
     state: State,
-    /// The changes that can be undone, each with its ID.
+    /// The changes that the test can pass to `xebec undo`, each with its ID in the change journal.
     undoable: Vec<(Value, Undoable)>,
-    /// The journal as it was after the last step, newest first.
+    /// The entries of the cluster's change journal (`xebec history`) after the previous test step, newest first.
     journal: Vec<Value>,
-    /// The journal entries that the current step must add.
+    /// The entries that the current test step is expected to add to the cluster's change journal (`xebec history`).
     expected: Vec<String>,
 }
 
@@ -178,7 +178,7 @@ impl Model {
         })
     }
 
-    /// Applies the undo of `change` to the model, and returns whether the change can be undone.
+    /// Undoes `change` in the test's model of the cluster's objects. Returns whether `xebec undo` is expected to succeed for it.
     fn undo(&mut self, change: &Undoable) -> bool {
         match change {
             Undoable::Update { key, before, after } => {

@@ -23,7 +23,7 @@ const README: &str = "README.md";
 const INSTALL: &str = "docs/install.md";
 const UPGRADES: &str = "docs/upgrades.md";
 
-/// Runs the commands of the README and the manual, as their reader would.
+/// A simulated reader of the README and the manual, who runs their commands with the placeholders filled in.
 #[derive(Default)]
 struct Reader {
     master: String,

@@ -88,7 +88,7 @@ impl Machine {
         printed.with_context(|| script.to_owned())
     }
 
-    /// Starts a long-running script, and waits until this master serves.
+    /// Runs the shell `script`, which starts a master, in the background. Waits until that master's API is ready.
     fn start(&mut self, script: &str) -> Result<()> {
         self.started = None;
         let log = self.directory.path().join("log");
@@ -108,7 +108,7 @@ impl Machine {
     }
 }
 
-/// Installs the commands that a machine needs below `root`.
+/// Creates links to `xebec` and `kubectl` in the directory `bin` below `root`, so that the manual's commands can run.
 fn install_commands(root: &Path) -> Result<()> {
     let bin = root.join("bin");
     std::fs::create_dir_all(&bin)?;
@@ -142,7 +142,7 @@ impl Operator {
         line
     }
 
-    /// Runs a block of commands on `machine`, and returns the output of the last one.
+    /// Runs the lines of a shell code block from the manual on `machine`, and returns the output of the last command.
     fn follow(&mut self, machine: &mut Machine, lines: &[String]) -> Result<String> {
         let (mut before, mut printed) = (String::new(), String::new());
         for line in lines {

@@ -34,7 +34,7 @@ impl Scripts {
         self.directory.path().join("data")
     }
 
-    /// Returns the directory that replaces the caller's `~/.kube`.
+    /// Returns the temporary directory that the scripts under test use instead of the user's `~/.kube`.
     fn kube_dir(&self) -> std::path::PathBuf {
         self.directory.path().join("kube")
     }

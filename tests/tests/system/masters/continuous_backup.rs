@@ -48,7 +48,7 @@ pub(crate) fn start(master: &mut Machine) -> Result<Kubectl> {
     master.kubectl()
 }
 
-/// Starts three masters, and returns them with the flag that holds their server token.
+/// Starts three masters. Also returns a `--token=` flag with the cluster's server token.
 pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Machine>, String)> {
     let mut first = prepare(network, 10, "master-0", flags)?;
     start(&mut first)?;

@@ -437,8 +437,8 @@ fn who(master: &Master, token: &str) -> Result<String> {
     ))
 }
 
-/// Finishes the rotations of the CA and the key, and checks that only the new credentials are valid. `old` names the earlier kubeconfig,
-/// and `tokens` are the old and the new token.
+/// Finishes the rotations of the CA and of the service account key, and checks that only the new credentials are valid. `old` is the
+/// argument that selects the kubeconfig from before the rotation, and `tokens` are the old and the new service account token.
 fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2]) -> Result<()> {
     for what in ["rotate-ca", "rotate-service-account-key"] {
         masters[0].xebec(&["certificate", what, "--finish"])?;

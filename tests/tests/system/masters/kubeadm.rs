@@ -19,7 +19,7 @@ const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 const SYSTEM_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// A machine that is to become a node: the join parameters that it was given, and an empty directory.
+/// A simulated machine that joins the cluster in the way that `kubeadm join` does. It has only the join parameters and an empty directory.
 struct Joining {
     server: String,
     id: String,
@@ -124,8 +124,8 @@ impl Joining {
         map["data"][format!("jws-kubeconfig-{}", self.id)].as_str()
     }
 
-    /// Checks that the key of the kubeconfig's CA matches the pinned hash. It then fetches the kubeconfig again, trusting only that CA, and
-    /// checks that it is the same.
+    /// Verifies the `kubeconfig` from `cluster-info` as kubeadm does. The public key of its CA must match the hash that the joining machine
+    /// was given. The kubeconfig is then fetched again, trusting only that CA, and must be the same.
     fn trust(&self, kubeconfig: &str) -> Result<()> {
         let ca = field(kubeconfig, "certificate-authority-data")?;
         std::fs::write(self.path("ca.crt"), STANDARD.decode(ca)?)?;
@@ -234,7 +234,8 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the node can create its Node object with its certificate, and read the settings again as kubelets do during an upgrade.
+/// Checks that a joined node can use its client certificate to create its Node object, and to read the ConfigMap `kubelet-config` as it
+/// would during a kubeadm upgrade.
 fn as_node(joining: &Joining, cluster: &Cluster) -> Result<()> {
     let flags = [
         "--cacert", "ca.crt", "--cert", "node.crt", "--key", "node.key",

@@ -103,7 +103,7 @@ impl Prometheus {
         Ok(items(&response["data"]["result"]).cloned().collect())
     }
 
-    /// Waits until each query has a result.
+    /// Waits until each of the PromQL `queries` returns at least one series.
     pub fn finds<'a>(&self, queries: impl IntoIterator<Item = &'a str>) -> Result<()> {
         for query in queries {
             super::until(query, || {

@@ -47,8 +47,8 @@ fn has(machine: &Machine, address: Ipv4Addr) -> Result<bool> {
     Ok(shown.contains(&format!(" {address}/")))
 }
 
-/// Waits until `served`, a client's request, succeeds again after the fault named `fault`, and returns its result. It also prints how long
-/// that took.
+/// Repeats a client's request `served` until it succeeds again after a fault, and returns its result. It prints how long that took, under
+/// the name `fault`.
 fn goes_on<T>(fault: &str, served: impl Fn() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     // Several tries at a time, since the pauses of `eventually` grow.

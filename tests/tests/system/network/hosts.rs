@@ -83,7 +83,8 @@ const NAMED: [(&str, &str, &str); 4] = [
     ),
 ];
 
-/// Two nodes on a network. The test process acts as the switch, and as a client whose firewall drops ICMP.
+/// A test cluster of two nodes on one network. The test process acts as the switch between them, and as an outside client whose firewall
+/// drops ICMP.
 struct Site {
     nodes: [Machine; 2],
     kubectl: Kubectl,

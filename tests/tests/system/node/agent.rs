@@ -188,7 +188,8 @@ fn node_rejects_pods_that_fail_its_admission_checks() -> Result<()> {
     })
 }
 
-/// Checks that the agent's unauthenticated ports serve only the paths that they exist for.
+/// Checks that the agent's two unauthenticated ports, the read-only port and the cAdvisor port, serve only their intended paths and reject
+/// others such as `/configz`.
 fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
     for (port, path, expect) in [
         (read_only, "/pods", "200"),

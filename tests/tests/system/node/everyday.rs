@@ -107,7 +107,7 @@ fn follow(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("delete pod counter").map(drop)
 }
 
-/// Checks `exec -it` as a user runs it at a terminal.
+/// Checks that `kubectl exec -it`, run from a terminal, gives the command a terminal of the same size.
 fn terminal(kubectl: &Kubectl) -> Result<()> {
     // The size comes after the start, as a message of its own.
     let inside = "until stty size | grep \"24 80\"; do sleep 0.1; done; test -t 0 && test -t 1 && echo a terminal";

@@ -18,8 +18,8 @@ use tests::{CLOCK_OFFSET, Cluster, Kubectl, Preload, built, contains, eventually
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNER: &str = "example.com/signer";
-/// The clock offset by which a pod certificate's renewal is certainly due. The earliest renewal that the API allows is 10 minutes after a
-/// certificate's start, and the node adds up to 5.
+/// How far the test sets the clock ahead so that a pod certificate is certainly due for renewal. The API allows a renewal 10 minutes after
+/// a certificate's start at the earliest, and the node adds up to 5 minutes.
 const PAST_RENEWAL: SignedDuration = SignedDuration::from_mins(16);
 
 /// A Python TLS server that reads its key and certificate for each connection, as a program must in order to see renewals.
@@ -113,8 +113,8 @@ fn answer(
         .map(drop)
 }
 
-/// Answers the pod's certificate request with a certificate that is valid for two hours from the request's creation time, which comes from
-/// the cluster's clock.
+/// Acts as the signer for a pod's PodCertificateRequest. The certificate is valid for two hours from the request's creation time, so that
+/// it matches the cluster's clock.
 fn issue(kubectl: &Kubectl, ca: &Ca, common_name: &str) -> Result<()> {
     answer(kubectl, "web", "Issued", |request| {
         let stub = STANDARD.decode(

@@ -131,7 +131,8 @@ fn pods_stop_in_order_at_a_system_shutdown_and_restart_with_their_data() -> Resu
     })
 }
 
-/// Starts three masters with nodes, for which a stop of the service looks like a system shutdown. Each logs to `folder/NUMBER.log`.
+/// Starts three masters with nodes. A fake `systemctl` tells them that the system is shutting down, so they treat a stop as a shutdown.
+/// Each logs to `folder/NUMBER.log`.
 fn three_masters(network: &Network, folder: &Path) -> Result<Vec<Machine>> {
     let path = path_with_state(folder, "stopping")?;
     let mut masters: Vec<Machine> = Vec::new();

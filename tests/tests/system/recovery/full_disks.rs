@@ -43,7 +43,8 @@ struct SmallMaster {
 
 struct Disk {
     path: PathBuf,
-    /// A temporary directory outside the small disk, which holds its image and the master's log.
+    /// A temporary directory that holds the image file of the master's small test disk, and the master's log. It is not on that disk
+    /// itself.
     _outside: tempfile::TempDir,
 }
 
@@ -90,7 +91,7 @@ fn refuses_writes(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// Waits until the check `disk` fails with these words.
+/// Waits until the master's `/readyz` fails with a response that contains `words`, which come from its health check `disk`.
 fn reports(kubectl: &Kubectl, words: &str) -> Result<()> {
     eventually("its health says so", WAIT_TIMEOUT, || {
         contains(&kubectl.fail("get --raw /readyz", "")?, words)

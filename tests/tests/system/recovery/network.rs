@@ -40,7 +40,8 @@ fn dns_processes(machine: &Machine) -> Result<Vec<String>> {
     Ok(found.stdout.lines().map(str::to_owned).collect())
 }
 
-/// Waits until the machine has exactly one DNS process, which is not `former`, and the agent is healthy.
+/// Waits until the machine's DNS process has been replaced and the agent is healthy. `former` is the PID of the old process. Returns the
+/// PID of the new one, which must be the only one.
 fn replaced(machine: &Machine, former: &str) -> Result<String> {
     eventually("another DNS process serves", TIMEOUT, || {
         let found = dns_processes(machine)?;

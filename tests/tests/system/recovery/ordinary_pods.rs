@@ -39,7 +39,7 @@ fn pod(name: &str, script: &str, container: Value, spec: Value) -> Value {
     pod
 }
 
-/// Returns the pods that complete successfully, each with its expected output.
+/// Returns the manifests of the test pods that must complete successfully, each with its expected output.
 fn finishing(new_directory: &str) -> Vec<(Value, String)> {
     let at = |path: &str| json!({"volumeMounts": [{"name": "v", "mountPath": path}]});
     let nested = pod(

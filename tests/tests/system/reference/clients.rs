@@ -1,4 +1,5 @@
-//! Clients that use the cluster continuously, each in a thread, and record every failure and every move to another server.
+//! The clients of the reference cluster test. Each sends requests continuously on its own thread, and records every failure and every time
+//! that a different pod starts to serve it.
 
 mod database;
 mod sockets;
@@ -23,9 +24,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Response {
     Served,
-    /// The request was served by the pod on the named machine. The client's later requests must be served by the same pod.
+    /// A test client's request was served by the pod on the named machine. Session affinity requires that the same pod serves the client's
+    /// later requests.
     ServedOn(String),
-    /// Data that had been acknowledged is missing.
+    /// A test client has found that data is missing although its write was acknowledged. The string describes the loss.
     Lost(String),
 }
 
@@ -36,9 +38,9 @@ struct Record {
     name: String,
     depends_on: Vec<Part>,
     server: Option<String>,
-    /// The servers that the client has stopped using during this step of the test. The client may still reach them: as with kube-proxy, the
-    /// conntrack entry of a failed connection stays for two minutes, and sends a new connection from the same source port to the same
-    /// server.
+    /// The pods that served this test client earlier in the current test step, before it was switched to another one. The client may still
+    /// reach them. As with kube-proxy, the conntrack entry of a failed connection stays for two minutes, and sends a new connection from
+    /// the same source port to the same pod.
     former_servers: Vec<String>,
     /// When the last successful request began.
     served_at: Option<Instant>,

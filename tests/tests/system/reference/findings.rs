@@ -1,20 +1,22 @@
-//! Decides which of the incidents observed in the reference cluster are explained by a test step, because they depend on a part of the
-//! cluster that the step interrupts. It does no I/O.
+//! Decides which disruptions in the reference cluster test are expected. A disruption (incident) is expected if it depends on a part of the
+//! cluster that the current test step interrupts. This module does no I/O.
 
 use std::collections::BTreeMap;
 
-/// A part of the reference cluster that a step can interrupt, and that a client, a pod or a node depends on.
+/// A part of the test cluster that clients, pods or nodes depend on. Each step of the reference cluster test, such as a reboot, lists the
+/// parts that it is allowed to interrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The machine with this name, including its containers, as something that a test step can interrupt. A step that only restarts the
-    /// machine's `xebec` process does not interrupt the machine.
+    /// The machine with this name, including its containers. A test step such as a reboot interrupts it, but a step that only restarts its
+    /// `xebec` process does not.
     Machine(String),
     Namespace(String),
     /// The API connections that clients have to the masters' virtual IP.
     Api,
     /// The network path between clients and pods.
     Network,
-    /// The state that ties clients to a destination: session affinity, and which nodes hold the addresses of the load balancer pool.
+    /// The state that sends a client's traffic to the same destination each time: session affinity, and which node holds each address of
+    /// the load balancer pool. A test step that resets this state lists it as interrupted.
     Sessions,
 }
 
@@ -33,7 +35,8 @@ impl Part {
 pub struct Incident {
     pub subject: String,
     pub what: String,
-    /// The parts of the system whose interruption would explain this incident. No interruption is accepted as an explanation for lost data.
+    /// The parts of the cluster that this disruption depends on. It is expected if the current test step interrupts one of them. The list
+    /// is empty for lost data, which is never expected.
     pub depends_on: Vec<Part>,
 }
 

@@ -1,4 +1,5 @@
-//! Fills a node: each pod has its own ConfigMap, Secret, service account and probes, and some have a claim.
+//! Fills a node of the reference cluster test with pods, up to its limit. Each pod has its own ConfigMap, Secret, service account and
+//! probes, and some have a PersistentVolumeClaim.
 
 use anyhow::Result;
 use tests::{Kubectl, contains, eventually};

@@ -18,7 +18,7 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Serves the repository, and installs Argo CD with an Application for it.
+    /// Serves a new Git repository with `git daemon`, and installs Argo CD with an Application that deploys from it.
     pub fn start(site: &Site) -> Result<Self> {
         let (base, address) = (site.directory.path(), site.network.address(1));
         let mut daemon = Command::new("git");

@@ -37,7 +37,8 @@ impl Programs {
         })
     }
 
-    /// Checks that the programs still work: Argo CD and Helm deploy a change, and the monitoring finds nothing wrong.
+    /// Checks that the applications in the reference cluster test still work. Argo CD and Helm must each deploy a change, all Prometheus
+    /// targets must be up, and no unexpected alert may fire.
     pub fn work(&mut self, site: &Site) -> Result<()> {
         self.revision += 1;
         self.repository.deploy(site, self.revision)?;

@@ -51,7 +51,7 @@ pub fn version(program: &Path) -> Result<String> {
     Ok(printed.trim().trim_start_matches("xebec ").to_owned())
 }
 
-/// Returns the name of the systemd service on a machine.
+/// Returns the name of Xebec's systemd service on the machine `name`, which is `xebec-server` or `xebec-agent`.
 pub fn service(name: &str) -> String {
     format!("xebec-{}", role(name))
 }

@@ -25,7 +25,8 @@ struct Pod {
 }
 
 impl State {
-    /// Returns the cluster's state. Fails unless every node and pod is ready, and every workload has its pods.
+    /// Returns the current state of the cluster's nodes and pods. Fails unless every node and pod is ready, and every workload has its
+    /// pods.
     pub fn settled(kubectl: &Kubectl) -> Result<Self> {
         let list = |path: &str| -> Result<Value> {
             let text = kubectl.run(&format!("get --request-timeout=20s --raw {path}"))?;

@@ -1,4 +1,5 @@
-//! The steps that the reference cluster goes through, and the parts that each step may interrupt.
+//! The operator actions and faults (steps) that the reference cluster test applies to its cluster. Each step lists the parts of the cluster
+//! that it is allowed to interrupt.
 
 use anyhow::Result;
 use tests::{eventually, firewall_commands};
@@ -45,8 +46,8 @@ pub fn upgrades() -> Vec<Step> {
     ]
 }
 
-/// Returns the test steps that run only once, except for the Xebec upgrades. These steps run after the upgrades, because Xebec 0.4 works
-/// neither with the firewall enabled nor with a node that is filled with pods.
+/// Returns the steps that the reference cluster test runs only once, such as enabling the firewall and filling a node with pods. The
+/// upgrades of Xebec are not included. They must run first, because Xebec 0.4 works neither with the firewall enabled nor with a full node.
 pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.
@@ -93,7 +94,8 @@ pub fn round() -> Vec<Step> {
     steps
 }
 
-/// Runs a command for Xebec's service on one machine after the other, and waits for the cluster after each.
+/// Runs `command`, with the name of Xebec's systemd service appended, on each machine in turn. After each machine it waits until the
+/// cluster is healthy.
 fn for_each_service(site: &Site, command: &str) -> Result<()> {
     MACHINES.into_iter().try_for_each(|name| {
         site.machines[name].run(&format!("{command} {}", service(name)))?;

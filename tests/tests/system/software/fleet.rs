@@ -14,7 +14,7 @@ metadata: {name: home}
 spec: {ships: 3}
 "#;
 
-/// A Fleet in the older API version.
+/// The manifest of a `Fleet`, the test operator's custom resource, in the older API version `v1alpha1`.
 const OLD: &str = r#"
 apiVersion: navy.example/v1alpha1
 kind: Fleet

@@ -12,7 +12,8 @@ const BIG: &str = r#"{"apiVersion": "sea.example/v1", "kind": "Harbor", "metadat
 const REFUSED: &str =
     "admission webhook \"berths.sea.example\" denied the request: a harbor has at most 10 berths";
 
-/// Runs `helm` on the chart's release. Every command waits for the objects that it has changed.
+/// Runs `helm` with `arguments` against the cluster of `kubectl`, with empty Helm cache and configuration directories, and returns its
+/// output.
 fn release(kubectl: &Kubectl, arguments: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(format!("{}/bin/helm", programs()?.1));
@@ -38,7 +39,8 @@ fn free(kubectl: &Kubectl, harbor: &str, berths: &str) -> Result<()> {
     })
 }
 
-/// Installs the chart, and checks that its CRD, its pre-install and post-install hooks, its webhook and its operator work.
+/// Installs the test Helm chart `harbor`, and checks that its CRD, its pre-install and post-install hooks, its webhook and its operator
+/// work.
 pub fn works(kubectl: &Kubectl) -> Result<()> {
     let packages = python_clients("kopf")?;
     let values = format!("python={},packages={}", programs()?.0, packages.display());

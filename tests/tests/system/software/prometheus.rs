@@ -28,7 +28,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     reads_all(kubectl, 3)
 }
 
-/// Checks that Prometheus still reads the same metrics from the remaining masters.
+/// Checks that, after one of the three masters was killed, Prometheus still scrapes the same metrics from the other two.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     reads_all(kubectl, 2)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Etcdctl, Program, StoreProcess, eventually};
 
-/// One store, and Debian's etcdctl for it.
+/// An `xebec store` process, together with Debian's etcdctl pointed at it.
 struct Store {
     process: StoreProcess,
     etcdctl: Etcdctl,

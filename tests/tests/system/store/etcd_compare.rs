@@ -24,7 +24,8 @@ use responses::ExpectedResponses;
 use session::{Case, Session};
 
 const PROGRAMS: [Program; 3] = [Program::Xebec, Program::Etcd34, Program::Etcd35];
-/// The flags for all compared stores. They set small limits, so that the limits are cheap to reach.
+/// The flags with which etcd and `xebec store` are started for the comparison. They fix the limits on requests, make password hashing
+/// cheap, and shorten the interval of watch progress notifications.
 const FLAGS: &[&str] = &[
     "--bcrypt-cost=4",
     "--max-txn-ops=128",
@@ -60,8 +61,8 @@ struct Compared {
     different: Vec<(Program, String)>,
 }
 
-/// Runs one test case on `xebec store` and on each etcd in `stores`. Returns Xebec's trace of the case, and the first difference from it
-/// for each etcd whose trace differs.
+/// Runs one test case on each of `stores`, of which the first is `xebec store` and the others are etcd. Returns Xebec's recorded responses,
+/// and a description of the differences for each etcd that responded differently.
 async fn compare(case: &Case, stores: &[StoreProcess]) -> Result<Compared> {
     let run = async |store: &StoreProcess| {
         let traced = trace(case, store.port()).await;

@@ -334,7 +334,7 @@ fn refuses(arguments: &[&str], variables: &[(&str, String)], expect: &[&str]) ->
     Ok(())
 }
 
-/// Invalid arguments, each with the text that its error must contain.
+/// Invalid arguments for `xebec store`, each with a text that the resulting error message must contain.
 const WRONG: &[(&str, &str)] = &[
     ("--client-cert-auth=maybe", "--client-cert-auth"),
     ("--heartbeat-interval=abc", "--heartbeat-interval"),

@@ -71,8 +71,8 @@ impl Environment {
         )
     }
 
-    /// Starts etcd and the API server. If `parent` is not empty, it is a command such as `timeout 1h` under which each of them runs. That
-    /// command plays the test process that would normally start them.
+    /// Starts envtest's `etcd` and API server. If `parent` is not empty, it is a command such as `timeout 1h` under which each of them
+    /// runs. It stands in for the test process that would normally be their parent.
     fn start(&self, parent: &str, api_flags: &str) -> Result<[Process; 2]> {
         let flags = format!(
             "--listen-client-urls=http://{} --listen-peer-urls=http://127.0.0.1:0 --data-dir=k8s_test_framework_1",

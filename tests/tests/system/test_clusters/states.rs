@@ -9,7 +9,7 @@ use tests::{Cluster, contains, run};
 
 use super::{Home, shows};
 
-/// A state file as version 0.4 writes it, which every later version must open.
+/// A saved test cluster, as `xebec run --save` of version 0.4 writes it. Every later version must be able to open it.
 const FORMAT_1: &str = r#"{"xebecState":1,"keys":1,"cluster":{"revision":9,"settings":{"cluster-cidr":"10.42.0.0/16","cluster-dns":"10.43.0.10","cluster-domain":"cluster.local","service-cidr":"10.43.0.0/16"},"isFromSnapshot":false}}
 {"key":"/registry/configmaps/default/old","revision":7,"value":"{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",\"metadata\":{\"name\":\"old\",\"namespace\":\"default\",\"uid\":\"1\"},\"data\":{\"a\":\"b\"}}"}
 "#;

@@ -5,7 +5,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{Cluster, binary, run};
 
-/// A bash script that prints completions. Its arguments are the words after `xebec`, and the cursor is at the end of the last one.
+/// A bash script that prints what `xebec`'s shell completion offers for a command line. The script's arguments are the words after `xebec`,
+/// and the cursor is taken to be at the end of the last one.
 const COMPLETE: &str = r#"
 PATH=${0%/*}:$PATH
 . <(xebec completion bash)

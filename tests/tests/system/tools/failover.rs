@@ -11,7 +11,8 @@ use super::Workstation;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Opens the stream of rows that the browser would get from a running `xebec ui`.
+/// Logs in to the running `xebec ui` process `page` with the link that it prints, and starts a curl that streams the UI's table rows as the
+/// browser would.
 fn rows_of(page: &mut Background) -> Result<Background> {
     page.says("#token=", WAIT_TIMEOUT)?;
     let (url, token) = page

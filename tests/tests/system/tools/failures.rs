@@ -9,8 +9,8 @@ use super::Workstation;
 
 const NEW_TOKEN: &str = "xebec token create";
 
-/// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
-/// test knows only at run time.
+/// The `xebec` commands that must fail. Each row holds the command, the cause that its error must name, and the advice that it must give.
+/// Words in capitals are placeholders for values that the test knows only at run time.
 #[rustfmt::skip]
 const FAILURES: [(&str, &str, &str); 29] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),

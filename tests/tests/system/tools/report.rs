@@ -29,7 +29,7 @@ hook failed error=command 'mysql -uroot -pbison-old' exited with 1: bison-old
 spec.template: Invalid value: {"env":[{"name":"A","value":"bison-old"}]}: field is immutable
 upload failed: <AWSAccessKeyId>bison-access</AWSAccessKeyId> <AWSAccessKeyId>bison-environment</AWSAccessKeyId>
 "#;
-/// The findings that the report must still contain after redaction.
+/// The texts that the output of `xebec report` must still contain after secrets have been redacted, such as the causes of failures.
 const FINDINGS: [&str; 12] = [
     "executable file not found",
     "postStart hook failed",

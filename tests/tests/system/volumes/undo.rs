@@ -103,8 +103,8 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
     answers("select sum(id) from orders", "500500")
 }
 
-/// The PersistentVolumeClaims of the test. Each entry holds the claim's name, its StorageClass, the text in which the undo plan describes
-/// the claim's data, and whether the undo restores the file in the claim's volume.
+/// The PersistentVolumeClaims of the test. Each entry holds the claim's name, its StorageClass, what `xebec undo` must say about the
+/// claim's data, and whether the undo restores the test file in the claim's volume.
 const CLAIMS: [(&str, &str, &str, bool); 4] = [
     ("grown", "local-path", "is kept on node node-1", true),
     ("archive", "retain", "is retained in", true),

@@ -78,8 +78,8 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
     Ok(())
 }
 
-/// Returns the pairs of resource (or subresource) and verb for which `account` is authorized. The requests name objects that do not belong
-/// to the account, so permissions that apply only to its own objects do not count.
+/// Returns every pair of resource (or subresource) and verb for which `account` is authorized. It probes with the name of an unrelated
+/// object, so permissions that are limited to the account's own objects do not count.
 async fn allowed_to(
     api: &Api,
     account: &Account,

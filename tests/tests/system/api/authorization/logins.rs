@@ -1,5 +1,5 @@
-//! Tests every API route without credentials, and with authorization through the webhook. The requests alternate between OIDC, the token
-//! file and the token webhook, so that each authentication method is tested with every resource.
+//! Tests every API route, both without credentials and as users whom an authorization webhook authorizes. Those users log in through OIDC,
+//! the token file and the token webhook in turn, so that each authentication method is tested with every resource.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

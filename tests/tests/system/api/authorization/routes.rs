@@ -1,4 +1,5 @@
-//! The resources that discovery lists, the requests that can be made for them, and an example object of every kind.
+//! Helpers for the authorization tests: the resources that API discovery lists, the requests that can be made for each, and an example
+//! object of every kind.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ impl Part {
         }
     }
 
-    /// Returns the name of the group that has the permission for `verb` on this resource or subresource.
+    /// Returns the name of the user group to which the test grants `verb` on this resource or subresource.
     pub fn permission(&self, verb: &str) -> String {
         format!("{verb}:{}.{}", self.path(), self.group)
     }
@@ -80,7 +81,8 @@ impl Resource {
             .collect()
     }
 
-    /// Returns whether the resource's objects are stored, so that they can be read.
+    /// Returns whether this resource's objects are persisted, unlike those of a TokenReview. That is taken to be the case if it supports
+    /// both `create` and `list`.
     pub fn is_stored(&self) -> bool {
         self.verbs.iter().any(|verb| verb == "list") && self.verbs.iter().any(|v| v == "create")
     }
@@ -194,7 +196,7 @@ impl Fixture {
         Ok(Self(names))
     }
 
-    /// Returns the name of the fixture's objects of this resource.
+    /// Returns the name of the example objects of `resource` that the test has created in advance.
     pub fn name(&self, resource: &Resource) -> &str {
         let key = (resource.api_version.clone(), resource.plural.clone());
         self.0.get(&key).map_or(HELD, String::as_str)

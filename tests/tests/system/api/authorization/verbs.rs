@@ -22,8 +22,8 @@ pub struct Form {
     pub part: Part,
 }
 
-/// Returns every form of request that can be made for a resource in a namespace. An empty `namespace` means all namespaces; the requests
-/// for a single object of a namespaced resource are then left out.
+/// Returns every combination of HTTP method and path with which `resource` can be requested in `namespace`. An empty `namespace` means all
+/// namespaces. For a namespaced resource, the requests for the single object `name` are then left out.
 pub fn forms(resource: &Resource, namespace: &str, name: &str) -> Vec<Form> {
     let part = resource.part("");
     let all = resource.collection(namespace);

@@ -9,7 +9,8 @@ const AUTHENTICATION: &str = "--authentication-config=file";
 const AUTHORIZATION: &str = "--authorization-config=file";
 const ADMISSION: &str = "--admission-control-config-file=file";
 
-/// The test cases: the flags, the configuration file without its kind and version, and a part of the expected error.
+/// Invalid authentication, authorization, audit and admission settings. Each row holds the flags, the content of the configuration file
+/// without its `kind` and `apiVersion`, and a part of the expected error.
 #[rustfmt::skip]
 const CASES: [(&str, &str, &str); 26] = [
     ("--oidc-groups-claim=groups", "", "--oidc-issuer-url"),

@@ -30,7 +30,8 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const FLOW: &str = r#"{flow_schema="service-accounts",priority_level="workload-low"}"#;
-/// The number of concurrent requests of the noisy tenant, which is many times the server's seats.
+/// The number of concurrent requests with which one tenant floods the API server. It is many times the server's concurrency limit (its
+/// seats).
 const CROWD: usize = 150;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,7 +122,7 @@ fn widget(version: &str, spec: Value) -> Value {
     json!({"apiVersion": format!("example.com/{version}"), "kind": "Widget", "metadata": {"generateName": "w"}, "spec": spec})
 }
 
-/// An API server with ten seats.
+/// A test API server whose API Priority and Fairness limit is ten seats, which is ten concurrent requests.
 struct Server {
     client: Client,
     _cluster: Cluster,
@@ -194,8 +195,8 @@ impl Server {
         .await
     }
 
-    /// Makes the noisy tenant create objects on `size` connections without pause, until the returned tasks are dropped. Also returns the
-    /// counter of created objects.
+    /// Floods the API server as one tenant: it creates objects without pause on `size` connections, until the returned tasks are dropped.
+    /// Also returns a counter of the created objects.
     async fn crowd(
         &self,
         size: usize,
@@ -221,9 +222,9 @@ impl Server {
         Ok((tasks, served))
     }
 
-    /// Measures how much a flood of requests delays other clients, as the number of flood requests that are `served` during one node
-    /// heartbeat or one write by another tenant. It takes the minimum of several attempts for each of the two, because a busy machine only
-    /// increases the number, and returns the larger result.
+    /// Measures how much a flood of requests delays two other clients: a node that renews its Lease, and another tenant that writes. The
+    /// delay is the number of flood requests that are `served` during one such request. For each client it takes the minimum of several
+    /// attempts, because a busy machine only increases the number. Returns the larger of the two results.
     async fn others_go_on(&self, name: &str, served: &AtomicUsize) -> Result<usize> {
         let labels = json!({"app": name});
         let deployment = json!({"metadata": {"name": name}, "spec": {"replicas": 3, "selector": {"matchLabels": labels}, "template": {

@@ -172,7 +172,7 @@ fn restore_elsewhere(
     voters(new, 1)
 }
 
-/// Resets the machine to a fresh state without telling its cluster.
+/// Simulates the loss of a master: stops and uninstalls Xebec on `machine` and deletes its data, without removing it from its cluster.
 fn lose(machine: &FreshMachine) -> Result<()> {
     machine
         .run("systemctl stop xebec-server; xebec uninstall --purge")

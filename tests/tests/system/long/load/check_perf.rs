@@ -1,4 +1,4 @@
-//! `etcdctl check perf` against `xebec store`.
+//! Tests that `xebec store` passes `etcdctl check perf`.
 
 use anyhow::{Result, ensure};
 use tests::{Etcdctl, Program, StoreCluster, StoreProcess};
@@ -7,7 +7,7 @@ use crate::store::etcdctl_load::failed_lines;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// Runs etcd's own small load, 150 puts per second for a minute, and returns the output lines that report a failure.
+/// Runs `etcdctl check perf` with its small load, 150 puts per second for a minute, and returns the output lines that report a failure.
 fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     let arguments = "--command-timeout=20s check perf --load=s --auto-compact --auto-defrag";
     let output = ctl.run(arguments, "")?;

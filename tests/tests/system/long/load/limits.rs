@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::raw_client::Client;
 
-/// How long the other client's latency is measured without load.
+/// How long the latency of small requests is measured on an idle server, as the baseline for the measurements under load.
 const UNLOADED: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -1,4 +1,4 @@
-//! Three members whose disks are slow: `chaos slow-disk` in a short form. It checks its own results.
+//! Runs a short form of `chaos slow-disk`, which tests three store members on slow disks and checks its own results.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Tests that three masters can be upgraded from Xebec 0.4 to data format 3 and downgraded again, while clients write and the masters lose
-//! power at each step. Needs root.
+//! Tests that three masters can be upgraded from Xebec 0.4, converted to the store's on-disk format 3, and rolled back again. Clients keep
+//! writing, and the masters lose power at each step. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,14 +22,15 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// value for each of the three masters.
 const KILLED_AFTER_MILLIS: [u64; 3] = [20, 80, 300];
 
-/// The state of the test's objects and of their change journal at one point in time.
+/// A point in time, with the test objects and their `xebec history` entries as they were then.
 #[derive(Clone)]
 struct Moment {
     time: Timestamp,
     seen: Value,
 }
 
-/// Applies an object that is so large that the store saves its value as a reference instead of inline.
+/// Applies an object with about 48 KB of data. That is large enough for the store to keep the value only once, in its history, and to refer
+/// to it from the key's current row.
 fn apply(kubectl: &Kubectl, namespace: &str, kind: &str, name: &str, step: usize) -> Result<()> {
     let data = json!({"a": format!("{step:04}").repeat(12_000)});
     let object =
@@ -56,7 +57,7 @@ fn load(kubectls: &[Kubectl], running: &Arc<()>) -> Vec<usize> {
     attempts.filter(write).collect()
 }
 
-/// Returns the test objects in the namespace `kept`, and that namespace's journal entries with their diffs.
+/// Returns the test objects in the namespace `kept`, and what `xebec history --diff` shows for that namespace.
 fn look(kubectl: &Kubectl) -> Result<Value> {
     let fields = |list: String, pointers: &[&str]| {
         let list: Value = serde_json::from_str(&list)?;
@@ -188,8 +189,8 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.cut_power()
 }
 
-/// Upgrades the masters to data format 3 and then rolls them back. Returns the cluster's recorded state at three points: before the
-/// upgrade, while the data is in format 3, and after the rollback.
+/// Upgrades the masters, converts their stores to on-disk format 3, and then rolls them back to the binary `old`. Returns the cluster's
+/// recorded state at three points: before the upgrade, while the data is in format 3, and after the rollback.
 fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
     masters.write()?;
     let before = masters.moments[0].clone();

@@ -98,7 +98,8 @@ fn drop_ins(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     )
 }
 
-/// Checks user namespaces: containerd 2 maps the users, and with an earlier version the pod reports that it cannot start.
+/// Checks a pod with `hostUsers: false`. With containerd 2 it must run in a user namespace. With containerd 1 it must get an Event that
+/// says that user namespaces are not supported.
 fn user_namespaces(kubectl: &Kubectl) -> Result<()> {
     create_pod(kubectl, "users", IMAGE, json!({"hostUsers": false}))?;
     let node =

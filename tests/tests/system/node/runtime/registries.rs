@@ -15,8 +15,8 @@ const PASSWORD: &str = "open-sesame";
 const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
 const EXAMPLE: &str = "docker.io/library/xebec-example:1";
 const MISSING_SECRET: &str = "FailedToRetrieveImagePullSecret";
-/// The manifest of the service account whose token the test's credential provider `exchange` receives, and of the permission for nodes to
-/// request tokens for that provider's audience.
+/// The manifests for the test's image credential provider `exchange`: the ServiceAccount whose token it receives, and the RBAC rules that
+/// let nodes request tokens for its audience.
 const ACCOUNT: &str = "
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -30,8 +30,8 @@ pub fn writer(address: Ipv4Addr) -> Request {
     })
 }
 
-/// Compares the `rows` that were read with the `committed` rows. A row that was read once counts as committed from then on, and each loss
-/// is reported once.
+/// Reports data loss if the database `rows` that were just read lack any of the `committed` rows. It then sets `committed` to `rows`, so a
+/// row that was read once counts as committed, and each loss is reported once.
 fn compare(committed: &mut BTreeSet<u64>, rows: BTreeSet<u64>) -> Response {
     let lost = committed.difference(&rows).count();
     *committed = rows;

@@ -28,7 +28,8 @@ use super::session::Case;
 pub use members::CASES as MEMBERS;
 pub use promises::CASES as PROMISES;
 
-/// Returns every case that queries a single member. Cases that compact come last, because they remove history that the others need.
+/// Returns every test case that compares a single member of `xebec store` with etcd. Cases that compact come last, because they remove
+/// history that the others need.
 pub fn all() -> impl Iterator<Item = &'static Case> {
     [
         range::CASES,
@@ -85,7 +86,7 @@ pub fn delete(key: &'static str, end: &'static str) -> pb::DeleteRangeRequest {
     }
 }
 
-/// Operations of a transaction.
+/// Constructors for the operations in an etcd transaction.
 pub mod op {
     use xebec_proto::etcdserverpb as pb;
     use xebec_proto::etcdserverpb::request_op::Request;

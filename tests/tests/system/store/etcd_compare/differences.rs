@@ -1,4 +1,5 @@
-//! The list of known differences: the rows of the tables in `docs/datastore/etcd-differences.md` that begin with a case's name.
+//! Reads the known differences between etcd and `xebec store` from `docs/datastore/etcd-differences.md`. Each is a table row that begins
+//! with the name of a test case.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ impl Differences {
         Self::parse(&text)
     }
 
-    /// Parses the listed differences from table rows such as `` | `range::limit` | 3.4, 3.5 | reason | ``.
+    /// Parses the documented differences between etcd and `xebec store` from Markdown table rows such as `` | `range::limit` | 3.4, 3.5 |
+    /// reason | ``.
     fn parse(text: &str) -> Result<Self> {
         let mut listed = BTreeSet::new();
         for row in text.lines().filter(|line| line.starts_with("| `")) {
@@ -43,9 +45,8 @@ impl Differences {
         self.listed.remove(&(case.to_owned(), version.to_owned()))
     }
 
-    /// Returns a failure message for each documented difference from etcd that no test has matched, because its test case or etcd version
-    /// does not exist. `of_three` selects the differences listed for a three-member cluster if true, and those for a single member if
-    /// false.
+    /// Returns a failure message for each documented difference from etcd that names an unknown test case or etcd version. If `of_three` is
+    /// true, it checks the differences that are listed for a three-member cluster, and otherwise those for a single member.
     pub fn unknown(self, of_three: bool) -> impl Iterator<Item = String> {
         let asked = move |(_, version): &(String, String)| version.ends_with(OF_THREE) == of_three;
         self.listed

@@ -79,7 +79,7 @@ impl Reply {
         Ok(String::from_utf8(body)?)
     }
 
-    /// The next chunk of a stream.
+    /// Reads the next chunk of a chunked HTTP response. Returns `None` at the end of the body.
     pub async fn chunk(&mut self) -> Result<Option<String>> {
         let read = async {
             let mut size = String::new();

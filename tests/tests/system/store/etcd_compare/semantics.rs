@@ -1,4 +1,4 @@
-//! Checks that the comparison cases which `docs/datastore/etcd-semantics.md` names for each rule exist.
+//! Checks that every test case that `docs/datastore/etcd-semantics.md` cites for one of its rules exists.
 
 use tests::repository;
 

@@ -1,6 +1,7 @@
-//! One case's connection to one store, and the trace of its responses, normalized for comparison.
+//! A session for comparing `xebec store` with etcd: the connection of one test case to one store, and the recorded responses.
 //!
-//! Revisions become relative to the start of the case. Ids and terms, which must differ, are replaced by a placeholder.
+//! The responses are normalized for comparison. Revisions become relative to the start of the case. Ids and terms, which must differ, are
+//! replaced by a placeholder.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use xebec_proto::grpc_health_v1::health_client::HealthClient;
 use xebec_proto::v3electionpb::election_client::ElectionClient;
 use xebec_proto::v3lockpb::lock_client::LockClient;
 
-/// The maximum message size, which must admit responses as large as a large request.
+/// The test client's limit on the size of a gRPC message. It must be high enough for the largest requests of the test cases, and for
+/// responses of the same size.
 const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
 /// The timeout after which a missing response counts as a difference. etcd itself gives up after seven seconds.
@@ -35,7 +37,8 @@ pub struct Case {
     pub run: for<'a> fn(&'a mut Session) -> BoxFuture<'a, Result<()>>,
 }
 
-/// Makes a file's list of cases from its functions: `cases!("range": limit, count, …);`
+/// Defines the constant `CASES`, which lists a file's functions as test cases for the comparison with etcd. For example: `cases!("range":
+/// limit, count, …);`
 #[macro_export]
 macro_rules! cases {
     ($file:literal: $($case:ident),* $(,)?) => {
@@ -49,7 +52,7 @@ macro_rules! cases {
 pub struct Session {
     channel: Channel,
     pub port: u16,
-    /// The store's revision when the case began.
+    /// The store's revision at the start of the test case. Recorded revisions are made relative to it.
     base: i64,
     lines: Vec<String>,
 }
@@ -77,7 +80,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Sends further requests to the member at `port`, which may still be starting.
+    /// Reconnects this session to the member at `port`, so that later requests go there. It retries, because that member may still be
+    /// starting.
     pub async fn turn_to(&mut self, port: u16) -> Result<()> {
         let connected =
             eventually_async("it takes connections", RESPONSE_TIMEOUT, || connect(port));
@@ -90,7 +94,7 @@ impl Session {
         self.lines
     }
 
-    /// The store's revision when the case began.
+    /// Returns the store's revision at the start of the test case.
     pub fn base(&self) -> i64 {
         self.base
     }
@@ -133,12 +137,12 @@ impl Session {
         ElectionClient::new(self.channel.clone())
     }
 
-    /// Adds a line to the trace that is compared.
+    /// Records a line of text for the comparison between etcd and `xebec store`.
     pub fn note(&mut self, line: impl Into<String>) {
         self.lines.push(line.into());
     }
 
-    /// Adds a message to the trace that is compared, and returns it.
+    /// Records a gRPC `message` under the label `what`, for the comparison between etcd and `xebec store`, and returns the message.
     pub fn message<T: Serialize>(&mut self, what: &str, message: T) -> Result<T> {
         let mut value = serde_json::to_value(&message)?;
         comparable(&mut value, self.base);
@@ -146,7 +150,7 @@ impl Session {
         Ok(message)
     }
 
-    /// Adds a response or its error to the trace that is compared. An error does not fail the case.
+    /// Records a gRPC response or its error, for the comparison between etcd and `xebec store`. An error does not fail the test case.
     pub fn record<T: Serialize>(
         &mut self,
         what: &str,
@@ -201,7 +205,7 @@ impl Session {
         Ok(self.kv().put(request).await.map(drop)?)
     }
 
-    /// Compacts at a revision relative to the case's start.
+    /// Compacts the store at the revision that is `relative` above the one at which the test case began, and records the response.
     pub async fn compact(&mut self, relative: i64, physical: bool) -> Result<()> {
         let request = pb::CompactionRequest {
             revision: self.base + relative,
@@ -217,7 +221,8 @@ async fn connect(port: u16) -> Result<Channel> {
     Ok(endpoint.timeout(RESPONSE_TIMEOUT).connect().await?)
 }
 
-/// Normalizes the values that necessarily differ between servers.
+/// Normalizes a response so that etcd's and Xebec's can be compared. Ids and terms are replaced with a placeholder, and revisions become
+/// relative to `base`.
 pub fn comparable(value: &mut Value, base: i64) {
     match value {
         Value::Object(fields) => {
@@ -242,7 +247,7 @@ pub fn comparable(value: &mut Value, base: i64) {
     }
 }
 
-/// Removes the ids and ports from a list of members, and sorts it.
+/// Normalizes an etcd member list for comparison: it replaces each member's id and URLs with a placeholder, and sorts the list.
 fn unnamed(value: &mut Value) {
     match value {
         Value::Array(members) => {
@@ -273,7 +278,8 @@ fn relative(value: &mut Value, base: i64) {
     }
 }
 
-/// Describes the first difference between two traces.
+/// Describes the first steps, at most three, at which the recorded responses of `xebec store` (`ours`) differ from those of etcd
+/// (`theirs`).
 pub fn first_difference(ours: &[String], theirs: &[String]) -> String {
     let longest = ours.len().max(theirs.len());
     let mut text = String::new();

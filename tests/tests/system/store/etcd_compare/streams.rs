@@ -10,8 +10,8 @@ use super::cases::{get, watch_of};
 use super::session::Session;
 use super::watching::WatchStream;
 
-/// The number of calls that the test makes on a second connection while a call on the first one should be waiting for a free stream. If
-/// that call were not waiting, it would be answered within this time.
+/// The number of calls that the test makes on a second connection, to let time pass while a call on the first connection is blocked by
+/// `--max-concurrent-streams`. If that call were not blocked, it would be answered within this time.
 const CALLS_MEANWHILE: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

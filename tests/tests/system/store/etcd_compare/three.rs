@@ -1,5 +1,5 @@
-//! Runs the comparison cases with three members of etcd 3.5 and of `xebec store`: through followers, and with the cases that change the
-//! membership.
+//! Compares three-member clusters of etcd 3.5 and of `xebec store`. It sends the ordinary test cases to followers, and also runs the cases
+//! that change the membership.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::session::{self, Case, Session};
 use super::{CASE_TIMEOUT, ENDED, FLAGS, cases, trace};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The member that is made to lead.
+/// The index of the member that the tests make the leader of each three-member cluster.
 const LEADER: usize = 0;
 /// The comparison cases that leave the queried member unusable: either the case removes the member from its cluster, or it makes etcd
 /// panic.
@@ -25,7 +25,7 @@ const FATAL: &[&str] = &[
 /// The maximum number of times that a test case is run if leader elections keep interrupting it.
 const TRIES: usize = 3;
 
-/// A comparison case that may stop, start and remove members.
+/// A test case for the comparison between etcd and `xebec store` that may stop, start and remove members of the cluster.
 pub struct MembersCase {
     pub name: &'static str,
     pub run: for<'a> fn(
@@ -78,8 +78,8 @@ pub async fn healthy(session: &Session) -> Result<()> {
     .await
 }
 
-/// Runs one test case against the follower with the index `at` in each cluster, and returns each cluster's trace. It repeats the case if an
-/// election interrupts it.
+/// Runs one test case against the follower with the index `at` in each cluster, and returns the recorded responses of each. It repeats the
+/// case if a leader election interrupts it.
 async fn at_followers(
     case: &Case,
     clusters: &[StoreCluster],
@@ -97,8 +97,8 @@ async fn at_followers(
     anyhow::bail!("{}: members elect all the time", case.name)
 }
 
-/// Runs all cases that change the membership, in order, on one cluster of `program`. Returns the trace lines of each case, and stops after
-/// the first case that fails.
+/// Runs the test cases for membership changes, in order, on one cluster of `program`. Returns the recorded responses of each case, and
+/// stops after the first case that fails.
 async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     let mut cluster = StoreCluster::bootstrap_with(program, FLAGS)?;
     let mut traces = Vec::new();
@@ -123,7 +123,8 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     Ok(traces)
 }
 
-/// Returns the findings to report for a case that has run on both etcd and `xebec store`.
+/// Compares the recorded responses of `xebec store` and etcd for one test case on a three-member cluster. Returns the failure messages,
+/// such as for a difference that is not listed as known.
 fn compare_case(
     case: &str,
     traces: [&[String]; 2],
@@ -180,8 +181,8 @@ async fn followers_respond_like_the_followers_of_etcd() -> Result<()> {
     Ok(())
 }
 
-/// Compares the traces of the membership test cases on `xebec store` (`ours`) and on etcd (`theirs`), and returns the problems found, as
-/// messages.
+/// Compares the responses that `xebec store` (`ours`) and etcd (`theirs`) gave in the test cases for membership changes. Returns a message
+/// for each problem found.
 fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("members")?;

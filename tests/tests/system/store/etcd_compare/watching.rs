@@ -23,7 +23,8 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream with its first request, because a server may not respond before it has one.
+    /// Opens a watch stream, and sends the request `first` at once. A server may not send its response headers before it has received a
+    /// request.
     pub async fn open(session: &Session, first: pb::WatchCreateRequest) -> Result<Self> {
         Self::open_with(session, first, |_| {}).await
     }
@@ -79,7 +80,7 @@ impl WatchStream {
         Ok(self.requests.send(request).await?)
     }
 
-    /// Returns the next response without recording it.
+    /// Returns the watch's next response, without adding it to the responses that are compared with etcd's.
     pub async fn response(&mut self) -> Result<pb::WatchResponse> {
         let next = tokio::time::timeout(WAIT_TIMEOUT, self.responses.next()).await;
         let next = next.context("no watch response")?;

@@ -12,11 +12,11 @@ use tests::{Kubectl, Process, contains, eventually, run};
 /// The timeout for each condition that the CSI tests wait for. It is long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 pub const NAME: &str = "disks.example";
-/// The journal entry for a plugin that was killed because it hung.
+/// The text that is written to the test CSI driver's journal of calls when the test kills a plugin process that hangs.
 const KILLED: &str = "killed while it hung";
 const PROGRAM: &str = env!("CARGO_BIN_EXE_csi-driver");
 
-/// The driver on one node.
+/// The test CSI driver's plugin process on one node.
 struct Plugin {
     node: String,
     /// The data directory of the node's agent.
@@ -107,7 +107,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for a condition, and keeps the plugins running meanwhile.
+    /// Waits until `condition` succeeds. Meanwhile it restarts any plugin process of the test CSI driver that has crashed or hangs.
     pub fn eventually(
         &mut self,
         what: &str,
@@ -120,7 +120,7 @@ impl Driver {
         waited.with_context(|| self.journal())
     }
 
-    /// Makes the next `call` fail with the fault that `word` names.
+    /// Injects a fault into the next CSI call named `call`. `word` selects the fault, such as `fail`, `hang` or `crash-late`.
     pub fn fault(&self, call: &str, word: &str) -> Result<()> {
         Ok(std::fs::write(
             self.data.path().join("faults").join(call),

@@ -85,8 +85,8 @@ impl Node {
         say(&self.kubectl, name, write).map(drop)
     }
 
-    /// Checks that the agent has refreshed the pod's volumes, that all have their data, and that the container has restarted `restarts`
-    /// times.
+    /// Sets the ConfigMap of the pod `name` to the text `step`, and waits until the pod sees that text in its volume. Also checks that all
+    /// its other volumes have their data, and that its container has restarted `restarts` times.
     fn verify(&self, name: &str, step: &str, restarts: u32) -> Result<()> {
         let patch = format!(r#"patch configmap {name} -p {{"data":{{"key":"{step}"}}}}"#);
         eventually(step, WAIT_TIMEOUT, || self.kubectl.run(&patch))?;

@@ -1,4 +1,5 @@
-//! A table of the kinds of expensive request. Each row defines what is sent and which response is correct.
+//! A table of the small API requests that could make the server do a lot of work. Each row defines what is sent and which response is
+//! correct.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ use crate::raw_client::{Client, NOBODY, Reply, read};
 
 type Request<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
 
-/// One way in which a small request could cause a lot of work.
+/// A kind of small API request that could make the server do a lot of work, with the memory limit that the test sets for it.
 pub struct Kind {
     pub name: &'static str,
     /// The peak memory in megabytes that the server may use for all requests of this kind together.
@@ -33,7 +34,7 @@ const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Request<'_
     }
 }
 
-/// The peak memory limit for one request, in megabytes.
+/// The peak memory in megabytes that the API server may use for a single expensive request.
 const ONE: u64 = 64;
 const MANY: u64 = 192;
 

@@ -22,13 +22,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// The minimum time for which a second client sends small requests to measure the latency under load. It is long enough that a brief
 /// disturbance of the machine is not blamed on the server.
 const WATCHED: Duration = Duration::from_secs(3);
-/// The amount of memory that a server is assumed to have, in kilobytes.
+/// The memory that the machine of the API server is assumed to have, in kilobytes. The test fails if the peak usage of the server reaches
+/// it.
 const MEMORY_KILOBYTES: u64 = 1 << 20;
 /// How long the server may keep memory after it is no longer needed.
 const MEMORY_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEPT_KILOBYTES: u64 = 64 << 10;
 
-/// Another client that sends small requests on a thread of its own, to measure their latency.
+/// A client that sends small requests on a thread of its own, to measure their latency while other requests put the server under load.
 pub struct Neighbour {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Result<Vec<Duration>>>,
@@ -97,7 +98,7 @@ async fn ask(client: &Client, stop: &AtomicBool) -> Result<Vec<Duration>> {
     Ok(waits)
 }
 
-/// The server's memory, as the kernel reports it.
+/// Tracks the memory usage of a server process relative to the start of a measurement, as the kernel reports it.
 #[derive(Clone, Copy)]
 pub struct Memory {
     pid: u32,
@@ -113,7 +114,7 @@ impl Memory {
         Ok(Self { pid, before })
     }
 
-    /// Returns how many megabytes the peak was above the initial usage.
+    /// Returns by how many megabytes the process's peak memory usage has exceeded its usage at the start of the measurement.
     pub fn added(&self) -> Result<u64> {
         let peak = kilobytes(self.pid, "VmHWM")?;
         ensure!(peak < MEMORY_KILOBYTES, "the server took {} MB", peak >> 10);

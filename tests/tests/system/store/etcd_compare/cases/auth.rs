@@ -1,4 +1,5 @@
-//! Cases for etcd's Auth service, whose calls etcd answers even while authentication is disabled.
+//! Test cases that compare the Auth service of etcd and `xebec store` while authentication is disabled. etcd answers the service's calls
+//! even then.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Comparison cases for the Cluster service on one member.
+//! Test cases that compare the Cluster (membership) service of etcd and `xebec store` on a single member.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -1,4 +1,5 @@
-//! Test cases that compare compaction, and what remains after it, with etcd. Each case compacts only up to a revision of its own writes.
+//! Test cases that compare etcd and `xebec store` on compaction, and on what can be read and watched after it. Each case compacts only up
+//! to a revision that it has written itself.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -1,4 +1,5 @@
-//! Cases for the JSON gateway of the rarely used services, and for streams with malformed requests.
+//! Test cases that compare the JSON gateways of etcd and `xebec store`. They cover the rarely used services, and streams with malformed
+//! requests.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -161,7 +162,8 @@ async fn malformed_streams(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Checks that malformed data after a valid request ends the stream of requests, but not the stream of responses.
+/// Checks the JSON gateway with a streaming call whose body has malformed JSON after a valid request. That must end the stream of requests,
+/// but not the stream of responses.
 async fn malformed_later(s: &mut Session) -> Result<()> {
     let put = json!({"key": "Z21sLw==", "value": "MQ=="});
     let body = r#"{"create_request": {"key": "Z21sLw=="}} {"#;

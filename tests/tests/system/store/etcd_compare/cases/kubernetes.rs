@@ -81,7 +81,8 @@ async fn lists(s: &mut Session) -> Result<()> {
     s.range(get("/registry/health")).await.map(drop)
 }
 
-/// Makes the calls with which several API servers agree on which of them compacts, by comparing the version of a key.
+/// Makes the etcd transactions with which kube-apiservers agree on which of them compacts the store. Each compares the version of
+/// `compact_rev_key` before it writes that key.
 async fn the_compactor(s: &mut Session) -> Result<()> {
     let key = "compact_rev_key";
     let known = |version| {

@@ -16,8 +16,8 @@ use crate::store::etcd_compare::three::{MembersCase, healthy};
 use crate::store::etcd_compare::watching::WatchStream;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A URL at which nothing listens. In etcd, members that are added with the same URL within one second get the same id, which can never be
-/// reused.
+/// A peer URL at which nothing listens, for members that are added but never started. The cases use several such URLs, because etcd gives
+/// the same id to members that are added with the same URL within one second, and an id can never be reused.
 const NOWHERE: &str = "http://127.0.0.1:1";
 const NOWHERE_EITHER: &str = "http://127.0.0.1:3";
 const ELSEWHERE: &str = "http://127.0.0.1:2";

@@ -1,4 +1,4 @@
-//! Cases for the conditions of a transaction: comparisons of every kind.
+//! Test cases that check that etcd and `xebec store` evaluate every kind of transaction condition in the same way.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -329,7 +329,8 @@ async fn many_on_one_stream(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Watches three values of 600 KB in one revision, which is more than one request may hold, so the response needs fragments.
+/// Watches transactions that each put three values of 480 KB, with and without the option `fragment`. Together with the previous values,
+/// one revision's events exceed the size limit of a request, so the response needs fragments.
 async fn fragments(s: &mut Session) -> Result<()> {
     let large = |key: &'static str| {
         op::put_with(pb::PutRequest {

@@ -1,4 +1,4 @@
-//! Cases for watch progress notifications, both requested and periodic.
+//! Test cases that compare the watch progress notifications of etcd and `xebec store`, both requested and periodic ones.
 
 use anyhow::{Result, ensure};
 use xebec_proto::etcdserverpb as pb;
@@ -72,7 +72,7 @@ async fn after_cancel(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A stream whose last watcher was cancelled still gets the revision in response to a progress request.
+/// Checks that a watch stream whose only watcher was cancelled still answers a progress request with the store's revision.
 async fn without_watchers(s: &mut Session) -> Result<()> {
     let mut watch = WatchStream::open(s, watch_of("wo", "")).await?;
     watch.next(s).await?;
