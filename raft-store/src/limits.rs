@@ -260,6 +260,7 @@ pub const HASH_CHECK_AT_START: Duration = Duration::from_secs(20);
 /// The number of past repairs that a member keeps in its history. In a repair, a member replaces its own data after finding it wrong.
 pub const REPAIRS_KEPT: usize = 8;
 /// The number of old copies of its data that a member keeps. It sets one aside each time it repairs itself by replacing that data.
+/// Copies of data that had diverged do not count towards this limit.
 pub const OLD_DATA_KEPT: usize = 3;
 /// The maximum number of linearizable reads that are queued for a read-index round. Further reads wait to enter the queue.
 pub const MAX_QUEUED_READS: usize = 16_384;

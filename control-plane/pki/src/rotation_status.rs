@@ -33,7 +33,7 @@ pub struct AuthorityStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenKeyStatus {
-    /// The ID of a key that signs service-account tokens: a prefix of the SHA-256 hash of its public key.
+    /// The ID of a trusted service-account key: a prefix of the SHA-256 hash of its public key.
     pub id: String,
     pub state: &'static str,
 }

@@ -1,5 +1,5 @@
-//! While no master is reachable, passes the addresses and the readiness of this node's pods to the node's networking, so that they stay
-//! endpoints of their Services.
+//! Tells the node's networking when no master is reachable. Meanwhile it passes on the addresses and the readiness of this node's pods, so
+//! that they stay endpoints of their Services.
 
 use std::time::Duration;
 

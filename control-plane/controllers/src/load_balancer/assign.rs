@@ -96,7 +96,7 @@ impl Place {
     }
 
     /// Returns the address if this is an address from the load balancer pool, or `None` if it stands for one node or for all nodes. Two
-    /// Services can conflict over a port only if this method returns the same value for both.
+    /// Services can conflict over a port only if this method returns the same value for the places where they use it.
     fn pool_address(self) -> Option<IpAddr> {
         match self {
             Self::Pool(address) => Some(address),
