@@ -25,8 +25,9 @@ use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, condition, node_name, taints};
 
-/// The period after a new leader starts the taint eviction controller during which `tolerationSeconds` is counted from the time when the
-/// taint was added. This way the previous leader's eviction timers continue.
+/// The time allowed for a change of leader. For this long after it starts, the controller counts `tolerationSeconds` from the taint's
+/// `timeAdded`, so that the previous leader's eviction timers continue. A deadline that passed more than this long before the start is
+/// treated as missed during an outage.
 const HANDOVER: SignedDuration = SignedDuration::from_secs(30);
 
 /// The UID and eviction deadline of each pod, by key.

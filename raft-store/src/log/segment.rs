@@ -14,7 +14,7 @@ use super::spare::fill;
 use crate::descriptors::open_with_retry;
 use crate::limits;
 
-/// An open segment.
+/// An open segment file of the Raft log.
 #[derive(Debug)]
 pub struct Segment {
     pub number: u64,

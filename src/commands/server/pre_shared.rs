@@ -1,4 +1,4 @@
-//! Sets up the exchange of pre-shared tokens for join tokens on this master, using its store and its API server.
+//! Sets up this master's API through which a joining machine presents a pre-shared token and receives a join token.
 
 use std::sync::Arc;
 

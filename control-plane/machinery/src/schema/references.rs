@@ -165,8 +165,9 @@ fn visit_field<'a>(
     }
 }
 
-/// Returns the fields of the type `ty` that name an object of the kind `referent`, directly or through nested fields. `through` is the name
-/// of the field whose type is `ty`. `open` lists the enclosing types, which are not searched again.
+/// Finds the fields of the type `ty` that refer by name to an object of the kind `referent`, such as `secretName`, and returns the paths to
+/// them as a tree of steps. `through` is the name of the parent field that contains `ty`, such as `claimRef`. `open` is the stack of types
+/// being searched, which stops the search in a recursive type.
 fn steps(
     schema: &'static Schema,
     ty: TypeId,

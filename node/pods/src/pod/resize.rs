@@ -59,8 +59,8 @@ fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
     has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
 }
 
-/// Adds a resize action to `actions` if the pod's cgroup does not have the pod-level resources yet. The action is added only once no
-/// running container needs a resize any more, and it comes before any action that starts a container.
+/// Adds `Action::Resize` to `actions` if the pod-level resources have changed and the pod's cgroup must be updated. It adds nothing while a
+/// running container still needs its own resize. Call it before adding any action that starts a container.
 pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
     if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
         actions.push(Action::Resize);

@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_flag_values_that_match_what_xebec_does_anyway_are_never_rejected() {
+    fn etcd_flag_is_accepted_if_its_value_matches_the_behaviour_of_xebec() {
         let check = |name: &str, value: &str, expect: Option<Handling>| {
             let row = find(name).expect("a row");
             assert_eq!(row.evaluate(value), expect, "--{name}={value}");

@@ -132,7 +132,7 @@ fn load_balancer_pool_address_is_shared_only_by_compatible_services_that_request
 }
 
 #[test]
-fn load_balancer_services_share_an_ip_in_any_notation_only_if_their_ports_differ() {
+fn load_balancer_services_share_an_ip_only_on_different_ports_however_the_ip_is_written() {
     check(
         true,
         &[
