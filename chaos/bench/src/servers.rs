@@ -47,7 +47,7 @@ pub struct Servers {
 
 impl Servers {
     /// Reads the kubeconfigs of the masters that are already running, and returns them. It first sets up the conditions that the flags ask
-    /// for: a full change journal, a warm-up or a slow disk.
+    /// for: a full change journal or a warm-up.
     pub async fn running(&self) -> Result<Vec<Kubeconfig>> {
         let configs = self.kubeconfig.iter().map(|file| Kubeconfig::read(file));
         let configs = configs.collect::<Result<Vec<_>>>()?;

@@ -97,8 +97,8 @@ fn is_managed_here(job: &Job) -> bool {
     managed_by.is_none_or(|name| name == OWN_NAME)
 }
 
-/// Returns whether no Job will ever count this pod and remove its job tracking finalizer, because the pod has no owner or its Job is gone
-/// or finished. `job` is the Job that has the name of the pod's owner, if any.
+/// Returns whether no Job will ever count this pod and remove its job tracking finalizer, because the pod has no controller or its Job is
+/// gone or finished. `job` is the Job that has the name of the pod's owner, if any.
 fn is_abandoned(pod: &Pod, job: Option<&Job>) -> bool {
     let Some(owner) = controller_of(pod) else {
         return true;

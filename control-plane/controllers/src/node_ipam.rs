@@ -171,8 +171,8 @@ impl NodeIpam {
     }
 
     /// Returns the cluster CIDRs from which a node still needs a podCIDR, each with its position in the list of cluster CIDRs. `blocks` are
-    /// the node's current podCIDRs. If none of those is in an IP family of the cluster, something else manages the node, and the result is
-    /// empty.
+    /// the node's current podCIDRs. If it has some, but none in an IP family of the cluster, something else manages the node, and the
+    /// result is empty.
     fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
         let all = &self.context.options.cluster_cidrs;
         let has = |range: &AddressBlock| {

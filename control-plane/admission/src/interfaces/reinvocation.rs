@@ -98,8 +98,8 @@ mod tests {
     const PLUGIN: &str = "webhooks";
 
     /// Asserts that the second admission round reinvokes exactly the webhooks in `expect`. The first round calls the webhooks `a` and `b`,
-    /// and those in `changes` report a mutation. `between` is the object at the start of the second round; any value but `1` means that
-    /// another plugin changed it.
+    /// which both ask for reinvocation, and those in `changes` report a mutation. `between` is the object at the start of the second round;
+    /// any value but `1` means that another plugin changed it.
     fn check(changes: &[&str], between: Value, expect: &[&str]) {
         let mut reinvocation = ReinvocationContext::default();
         let object = json!(1);

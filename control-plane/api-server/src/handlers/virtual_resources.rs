@@ -1,4 +1,4 @@
-//! Handles resources that are not stored: the review kinds, such as TokenReview, ComponentStatus, and subresources that respond to a create
+//! Handles resources that are not stored: ComponentStatus, the review kinds such as TokenReview, and subresources that respond to a create
 //! with an object, such as `serviceaccounts/token`.
 //!
 //! Upstream: `pkg/registry/core/componentstatus`.

@@ -32,7 +32,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of objects that are requested per page.
 const PAGE_LENGTH: usize = 500;
-/// The maximum total size in bytes of the objects that are listed from an aggregated API server to start one in-process watch.
+/// The maximum memory, in bytes, that the objects listed from an aggregated API server may take to start one in-process watch.
 const LIST_BYTES_LIMIT: usize = 128 << 20;
 /// The maximum size of one watch event from an aggregated API server, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;

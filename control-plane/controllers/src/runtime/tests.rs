@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::error::Outcome;
 
-/// The name of the stage at which the test's controller currently panics, or empty if it works.
+/// The name of the stage at which the test's controller is currently made to fail, or empty if it works.
 static BROKEN: Mutex<&str> = Mutex::new("");
 static RECONCILED: AtomicBool = AtomicBool::new(false);
 static TASKS: AtomicUsize = AtomicUsize::new(0);

@@ -67,7 +67,8 @@ const API_PROJECTIONS: [(&str, &str); 5] = [
 ];
 const PLAIN_PROJECTION: &str = "downwardAPI";
 
-/// Returns the resource name, such as `secrets`, of an API object that the pod refers to, or `None` if the pod refers to no API object.
+/// Returns the words, such as `secrets`, with which an error message names an API object that the pod refers to, or `None` if the pod
+/// refers to no API object.
 ///
 /// # Errors
 ///

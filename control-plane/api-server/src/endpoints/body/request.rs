@@ -16,8 +16,8 @@ use super::incoming::IncomingBody;
 pub(crate) const BODY_BYTES_LIMIT: usize = crate::storage::store::REQUEST_BYTES_LIMIT;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// A request body of at least this size reserves its full length in the memory budget that all bodies share. Most bodies are smaller. Such
-/// a body reserves exactly this many bytes, and only if the server has to wait for the rest of it.
+/// A request body of at least this size reserves its full length in the memory budget that all bodies share. Most bodies are smaller. A
+/// smaller body reserves exactly this many bytes, and only if the server has to wait for the rest of it.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The memory budget that request bodies share. Every body counts against it while it is being received, and a large body keeps counting
