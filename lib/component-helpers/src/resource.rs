@@ -211,7 +211,7 @@ pub fn aggregate_containers(
     total
 }
 
-/// Returns whether the pod has a pending in-place resize that its node has marked as `Infeasible`.
+/// Returns whether the pod has a pending in-place resize that its node has marked as `Infeasible`, because it can never grant it.
 fn is_resize_infeasible(pod: &impl PodView) -> bool {
     pod.condition_reason("PodResizePending") == Some("Infeasible")
 }

@@ -280,7 +280,7 @@ impl Cgroups {
     }
 
     /// Returns the CPUs on which the kernel allows the container `id` to run, or `None` if the container's `cpuset.cpus` is not found under
-    /// the pod's cgroup.
+    /// the pod's cgroup, as when the runtime keeps the container's cgroup elsewhere.
     pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
         let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));
         let names = [id.to_owned(), format!("cri-containerd-{id}.scope")];

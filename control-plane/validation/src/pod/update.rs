@@ -81,8 +81,8 @@ fn images(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Error
     true
 }
 
-/// Checks that a pod update does not increase or remove `activeDeadlineSeconds`. Returns false if the new value is an invalid number, in
-/// which case the rest of the update is not validated.
+/// Checks that a pod update does not increase or remove `activeDeadlineSeconds`. Returns false if the new value is out of range or larger
+/// than the old one, in which case the rest of the update is not validated.
 fn deadline(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let seconds = |spec: &Value| spec.number(&["activeDeadlineSeconds"]);
     let (new, old) = (seconds(spec), seconds(old));

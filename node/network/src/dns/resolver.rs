@@ -21,7 +21,7 @@ use super::wire::is_response_to;
 
 /// How long an upstream DNS resolver may take to answer a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of one health check of an upstream DNS resolver, and also the interval between two such checks.
+/// The timeout of one health check of an upstream DNS resolver. `CHECK_INTERVAL` is the pause between two such checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive failed health checks after which a resolver counts as down.

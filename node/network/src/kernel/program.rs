@@ -11,8 +11,8 @@ use tokio::process::Command;
 
 /// The maximum length in bytes of a program's error message that is passed on. Some programs quote their whole input.
 const MAX_REASON_BYTES: usize = 600;
-/// The timeout after which a firewall program, such as `nft` or `iptables-restore`, is killed. Loading all rules of a large cluster may
-/// take a minute.
+/// The timeout after which a program, such as `nft`, `iptables-restore` or `wg`, is killed. Loading all rules of a large cluster may take a
+/// minute.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs a command with `input` on its standard input. Returns whether the whole input was written, and the command's output and exit

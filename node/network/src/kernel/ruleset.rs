@@ -218,7 +218,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     out
 }
 
-/// Returns the nftables transaction that deletes the chains and sets that `old` has and `new` lacks.
+/// Returns the nftables transaction that deletes the chains and sets that `old` has and `new` lacks. Nothing refers to them any more.
 fn remove(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     let chains = || {

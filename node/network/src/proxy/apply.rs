@@ -120,7 +120,8 @@ impl Proxy {
     }
 
     /// Computes the service proxy's desired rules for the Services that changed, as one plan for each IP family. Returns `None` while the
-    /// rules from the agent's previous run must stay in the kernel.
+    /// kernel's rules must be left alone: the Services are not synced yet, and either there is no checkpoint or the previous run's rules
+    /// still apply.
     fn plans(
         &mut self,
         inputs: &mut ProxyInputs,

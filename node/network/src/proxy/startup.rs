@@ -43,8 +43,8 @@ impl Startup {
         }
     }
 
-    /// Records that another program has changed the proxy rules that the agent's previous run left in the kernel. Returns whether the rules
-    /// can be restored from a checkpoint.
+    /// Records that another program has changed the service proxy's rules in the kernel. Returns whether the rules can be restored from a
+    /// checkpoint.
     pub(super) fn rules_lost(&mut self) -> bool {
         self.inherited = false;
         self.services.is_some()

@@ -105,7 +105,7 @@ impl Balancing {
 pub(crate) struct Published {
     pub(super) annotations: Annotations,
     balancing: Balancing,
-    /// The nodes whose pods this node cannot reach. Unlike the other fields, this list is not published in the Node object.
+    /// The nodes whose pods this node cannot reach. This list is not published in the Node object.
     pub(crate) silent_nodes: BTreeSet<String>,
     /// The message of the Node condition that reports broken network paths to other nodes, or `None` if that condition is not true.
     pub(super) broken: Option<String>,

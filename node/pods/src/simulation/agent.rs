@@ -1,5 +1,5 @@
-//! Runs the node agent's pod management inside the simulation, from one start of the agent to its end. Dropping the agent simulates `kill
-//! -9`.
+//! Runs the node agent's pod management inside the simulation, from one start of the agent to its end. Dropping the agent simulates
+//! `kill -9`.
 
 use std::sync::Arc;
 

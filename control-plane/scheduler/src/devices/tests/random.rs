@@ -5,7 +5,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The number of devices on each node of the test cluster that only one claim at a time may use.
+/// The number of devices on each node of the test cluster that only one claim at a time may use. `CAPACITY` is the capacity of the one
+/// device that both nodes share.
 const DEVICES: usize = 2;
 const CAPACITY: i64 = 3;
 
