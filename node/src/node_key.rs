@@ -64,7 +64,7 @@ impl NodeKey {
         hex::encode(self.0.public_key())
     }
 
-    /// Signs a certificate request with the node's key. Returns the annotations, the public key and the signature, that prove that the
+    /// Signs a certificate request with the node's key. Returns the annotations with the public key and the signature, which prove that the
     /// request comes from this machine.
     pub(crate) fn sign(&self, request: &[u8]) -> BTreeMap<String, String> {
         BTreeMap::from([

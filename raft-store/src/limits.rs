@@ -45,8 +45,8 @@ pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
-/// The number of concurrent commands above which a cluster's only voter stops waiting for more. With fewer, it waits briefly before it
-/// writes the next log entry, so that the clients that it has just answered can add their next commands to that entry.
+/// The number of concurrent commands above which a cluster's only voter stops waiting for more. With at most this many, it waits briefly
+/// before it writes the next log entry, so that the clients that it has just answered can add their next commands to that entry.
 pub const GATHERED_COMMANDS: usize = 32;
 /// How long the only voter of a cluster waits for more commands before it proposes them as one batch.
 pub const GATHERING_TIME: Duration = Duration::from_micros(150);
@@ -54,8 +54,8 @@ pub const GATHERING_TIME: Duration = Duration::from_micros(150);
 /// clients to write again too. It then waits briefly for them, so that their writes share one log entry.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
 /// Limits a backoff in the batching of writes. A cluster's only voter normally waits briefly for more commands before it proposes a batch.
-/// If none arrive in time, it skips that wait for a number of batches, which doubles after each unsuccessful wait. This is the base-2
-/// logarithm of the largest such number.
+/// If fewer than half of the expected commands arrive in time, it skips that wait for a number of batches, which doubles after each
+/// unsuccessful wait. This is the base-2 logarithm of the largest such number.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
 /// The longest time that a command waits for other commands to share its disk sync with, even if its caller allows a longer delay.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);

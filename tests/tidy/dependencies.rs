@@ -247,8 +247,8 @@ fn node_crates_depend_only_on_lower_layers() {
     report(findings);
 }
 
-/// Returns the first segment of each `crate::` path in `file`, which names a top-level module or item of the file's own crate. `path` is
-/// the file's path below `src/`.
+/// Returns the first segment of each `crate::` path in `file`, which names a top-level module or item of the file's own crate. A `super::`
+/// path that reaches the crate's root counts too. `path` is the file's path below `src/`.
 fn root_names(file: &File, path: &str) -> Vec<String> {
     let code: String = file
         .product_lines()

@@ -88,8 +88,8 @@ pub struct Listeners {
     cadvisor: Option<TcpListener>,
 }
 
-/// Binds a TCP port, retrying briefly. After a restart of the agent, a child process of the previous agent may still hold the port, since
-/// it has copies of all sockets until it calls `exec`.
+/// Binds a TCP port, retrying briefly. After the agent has restarted within its process, a child process may still hold the port, since it
+/// has copies of all sockets until it calls `exec`.
 async fn open(port: u16) -> Result<TcpListener, connections::ListenError> {
     let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
     loop {

@@ -1,4 +1,4 @@
-//! Measures the total, used and available space of the file system at a path.
+//! Measures the total, used and available bytes and inodes of the file system at a path.
 //!
 //! Upstream: `pkg/volume/metrics_statfs.go`.
 

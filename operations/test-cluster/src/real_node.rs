@@ -111,7 +111,8 @@ impl RealNode {
         }
     }
 
-    /// Waits until the test node exits by itself, and returns an error that says so. The node has then already printed the reason.
+    /// Waits until the test node exits by itself, and returns the error that it has not started. The node has then already printed the
+    /// reason.
     pub async fn ended(&mut self) -> Error {
         let _ = self.supervisor.wait().await;
         anyhow!("the node has not started")

@@ -36,7 +36,7 @@ pub struct Sources {
     /// watch events.
     confidential: Mutex<Confidential>,
     namespace: Option<String>,
-    /// The UI's table rows, grouped by the kind of API object that they were read from.
+    /// The UI's table rows, grouped by their source: a kind of API object, or `masters` for the status of the masters.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
     changed: Notify,
 }
@@ -116,7 +116,8 @@ impl Sources {
         self.namespace.as_deref()
     }
 
-    /// Replaces all UI table rows that were read from `source`, which names a kind of API object.
+    /// Replaces all UI table rows that were read from `source`, which names a kind of API object, or is `masters` for the status of the
+    /// masters.
     pub fn set(&self, source: &'static str, rows: Vec<Row>) {
         self.change(source, |known| {
             *known = rows.into_iter().map(Row::entry).collect()

@@ -20,7 +20,7 @@ const CLEANED: &[u8] = b"cleaned";
 pub struct Cleaned {
     /// The compaction revision up to which the cleanup of old versions is complete.
     floor: i64,
-    /// The revision of the last change that the running cleanup of old key versions has examined.
+    /// The revision of the last change that the running cleanup of old key versions has examined on its way to the revision `target`.
     at: Revision,
     /// The compaction revision up to which old versions are currently being removed, or 0 if no removal is in progress.
     target: i64,

@@ -33,7 +33,7 @@ pub enum Past<'a> {
     /// The key has not changed since the requested revision. The bytes are its row in the column family `current`.
     Still(&'a [u8]),
     /// The key has changed since the past revision that a read asks for. The field is the revision of one of those later changes. The key's
-    /// earlier state is found by following its history backwards from that change.
+    /// earlier state is found by following its history backwards from that change, which never goes past the creation of the key.
     Before(Revision),
 }
 

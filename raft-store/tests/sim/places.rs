@@ -62,8 +62,8 @@ pub fn clone(world: &mut World) {
     });
 }
 
-/// Restarts a member at another address. It then cuts that member off from the network and starts a copy of it on another machine. Checks
-/// that the original process exits once the network heals.
+/// Restarts a member at another address. It then starts a copy of the member on another machine while the original is cut off from the
+/// network. Checks that the original process exits once the network heals.
 pub fn relocate(world: &mut World) {
     if !world.may_move {
         return;

@@ -1,5 +1,5 @@
 //! The clients of the reference cluster test. Each sends requests continuously on its own thread, and records every failure and every time
-//! that a different pod starts to serve it.
+//! that a pod on another machine starts to serve it.
 
 mod database;
 mod sockets;
@@ -38,9 +38,9 @@ struct Record {
     name: String,
     depends_on: Vec<Part>,
     server: Option<String>,
-    /// The pods that served this test client earlier in the current test step, before it was switched to another one. The client may still
-    /// reach them. As with kube-proxy, the conntrack entry of a failed connection stays for two minutes, and sends a new connection from
-    /// the same source port to the same pod.
+    /// The machines whose pods served this test client earlier in the current test step, before it was switched to another one. The client
+    /// may still reach those pods. As with kube-proxy, the conntrack entry of a failed connection stays for two minutes, and sends a new
+    /// connection from the same source port to the same pod.
     former_servers: Vec<String>,
     /// When the last successful request began.
     served_at: Option<Instant>,

@@ -117,7 +117,7 @@ fn is_plain_loopback(authority: &str) -> bool {
 }
 
 /// Returns the path prefix, with a leading slash, that a registry mirror's `rewrite` rules put before each repository name. Returns `None`
-/// if the rules do anything other than add a fixed prefix.
+/// if the rules do anything other than add a fixed prefix, because no URL path can express that.
 fn prefix(mirror: &Mirror) -> Option<String> {
     let rules: Vec<_> = mirror.rewrite.iter().flatten().collect();
     let [(pattern, replacement)] = rules[..] else {
