@@ -53,7 +53,7 @@ fn controllers_reach_the_same_states_as_upstream_after_a_leader_change() -> Resu
 }
 
 #[test]
-fn tls_peers_are_accepted_or_rejected_exactly_as_golang_crypto_tls_does() -> Result<()> {
+fn tls_peers_are_accepted_or_rejected_as_by_the_tls_library_of_the_go_language() -> Result<()> {
     compare("tls")
 }
 
