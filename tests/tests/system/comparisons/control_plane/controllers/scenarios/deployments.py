@@ -90,7 +90,8 @@ def deployment_deadline(c: Case) -> None:
 def deployment_recreate_waits_for_old_pods(c: Case) -> None:
     """Recreate waits for terminating pods, and not for failed ones."""
     c.add_nodes(1)
-    c.workload(DEPLOYMENT, "web", replicas=3, strategy={"type": "Recreate"})
+    # With several replicas, the condition Progressing depends on whether the controller sees only some of the pods deleted, also upstream.
+    c.workload(DEPLOYMENT, "web", replicas=1, strategy={"type": "Recreate"})
     c.see("start", whole(c))
     c.end(c.pods()[0], 1)
     c.see("one failed", whole(c))
