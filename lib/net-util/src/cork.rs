@@ -192,6 +192,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn writer_waits_for_the_peer_when_the_buffer_is_full() {
+        let (io, _peer) = tokio::io::duplex(16);
+        let (mut corked, _cork) = cork(io, HELD_BYTES);
+        for _ in 0..HELD_BYTES {
+            corked.write_u8(0).await.unwrap();
+        }
+        assert!(futures::poll!(Box::pin(corked.write_u8(0))).is_pending());
+    }
+
+    #[tokio::test]
     async fn buffered_connection_delivers_all_data_when_writes_exceed_its_buffer_limit() {
         let (io, mut peer) = tokio::io::duplex(16);
         let (mut corked, _cork) = cork(io, HELD_BYTES);
