@@ -55,9 +55,6 @@ pub(crate) enum VolumeMountError {
     },
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(#[from] RecursiveReadOnlyError),
-    /// Setting mount propagation failed.
-    #[error(transparent)]
-    Volume(#[from] node_core::mounts::MountError),
     #[error("failed to write {}: {source}", path.display())]
     Write {
         path: PathBuf,
