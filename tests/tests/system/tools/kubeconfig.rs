@@ -1,5 +1,6 @@
 //! Tests that `xebec kubeconfig` writes files that the real kubectl accepts.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -50,6 +51,9 @@ fn xebec_kubeconfig_command_grants_a_new_user_a_role_and_merges_clusters_into_on
         .args(["nc", "-ll", "-p", "7443", "-e", "busybox"])
         .args(forwarder.split(' '));
     let _forward = tests::Process::start(&mut forward, &folder.path().join("log"))?;
+    eventually("the forwarder listens", Duration::from_secs(60), || {
+        Ok(TcpStream::connect("127.0.0.9:7443")?)
+    })?;
     let merge = format!("--merge={}", jane.display());
     make(&format!(
         "{merge} --name edge --server https://127.0.0.9:7443"
