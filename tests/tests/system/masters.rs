@@ -10,6 +10,7 @@ mod kubernetes_version;
 mod pre_shared_token;
 mod quota;
 mod s3;
+mod seaweedfs;
 mod settings;
 mod snapshots;
 mod with_nodes;

@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// The range from which ports are chosen: above the ports of Kubernetes, and below NodePorts and the system's ephemeral ports.
-const PORTS: Range<u16> = 11_000..30_000;
+/// The range from which ports are chosen: above the fixed ports of Kubernetes and SeaweedFS, and below NodePorts and the system's ephemeral
+/// ports.
+const PORTS: Range<u16> = 20_000..30_000;
 const TRIES: usize = 1_000;
 
 /// Returns a port on which nothing listens. No other call, in any process, gets the same port until this process ends.

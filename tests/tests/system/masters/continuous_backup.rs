@@ -15,11 +15,11 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Kubectl, Machine, Network, binary, cache, contains, eventually, free_port, token,
-    xebec,
+    Certificates, Kubectl, Machine, Network, binary, contains, eventually, free_port, token, xebec,
 };
 
-use super::s3::{self, command};
+use super::s3::command;
+use super::seaweedfs::{HTTP_PORT, SeaweedFs};
 
 fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     eventually(what, Duration::from_secs(120), attempt)
@@ -229,16 +229,14 @@ fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
 /// were lost. `BACKUP_WRITES` delays the loss until that many Secrets exist.
 #[test]
 fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_load() -> Result<()> {
-    let weed = cache().context("no home directory")?.join("s3/bin/weed");
-    if !weed.exists() {
-        tests::skip::because("SeaweedFS is not installed");
+    let Some(weed) = SeaweedFs::program()? else {
         return Ok(());
-    }
+    };
     let (network, storage) = (Network::new()?, tempfile::tempdir()?);
     Certificates::write(storage.path())?;
-    let seaweed = s3::seaweed(&weed, storage.path(), free_port()?)?;
+    let _seaweed = SeaweedFs::start(&weed, storage.path(), free_port()?)?;
     let s3 = format!(
-        "--etcd-s3 --etcd-s3-endpoint=http://{}:8333 --etcd-s3-bucket=backups --etcd-s3-access-key=access --etcd-s3-secret-key=secret",
+        "--etcd-s3 --etcd-s3-endpoint=http://{}:{HTTP_PORT} --etcd-s3-bucket=backups --etcd-s3-access-key=access --etcd-s3-secret-key=secret",
         network.address(1)
     );
     let s3: Vec<_> = s3.split(' ').collect();
@@ -294,6 +292,5 @@ fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_loa
     contains(
         &command("snapshot list", &s3, new.data_dir())?.ok()?,
         "\n 2 ",
-    )?;
-    s3::stop(seaweed)
+    )
 }

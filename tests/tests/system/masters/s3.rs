@@ -5,53 +5,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 use tests::{
-    Certificates, Cluster, Output, Process, binary, cache, contains, eventually, free_port, run,
-    xebec,
+    Certificates, Cluster, Output, Process, binary, contains, eventually, free_port, run, xebec,
 };
 
+use super::seaweedfs::SeaweedFs;
+
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Starts SeaweedFS as an S3 server that serves HTTPS on `port`, and creates the bucket `backups`. SeaweedFS's other listeners use their
-/// default ports, which are free in the test's sandbox.
-pub fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
-    let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
-    std::fs::write(
-        folder.join("s3.json"),
-        json!({"identities": [identity]}).to_string(),
-    )?;
-    let flags = format!(
-        "server -dir=. -ip=127.0.0.1 -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=256 -volume.max=32 \
-         -volume.minFreeSpace=0 -filer.localSocket=filer.sock -s3 -s3.localSocket=s3.sock -s3.config=s3.json -s3.port.iceberg=0 \
-         -s3.ip.bind=0.0.0.0 -s3.port.https={port} -s3.cert.file=peer.crt -s3.key.file=peer.key"
-    );
-    let process = Process::start(
-        Command::new(weed)
-            .current_dir(folder)
-            .args(flags.split(' ')),
-        &folder.join("log"),
-    )?;
-    eventually("the bucket is made", WAIT_TIMEOUT, || {
-        let flags = "--noproxy * --fail --request POST http://127.0.0.1:8888/buckets/backups/";
-        run(Command::new("curl").args(flags.split(' ')), "")?.ok()
-    })?;
-    Ok(process)
-}
-
-pub fn stop(seaweed: Process) -> Result<()> {
-    seaweed.kill()?;
-    // No flag moves these.
-    for socket in [
-        "filer-grpc-18888",
-        "master-grpc-19333",
-        "s3-grpc-18333",
-        "volume-grpc-18080",
-    ] {
-        let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{socket}.sock"));
-    }
-    Ok(())
-}
 
 pub fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
     let mut command = Command::new(binary()?);
@@ -89,11 +49,9 @@ fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()>
 
 #[test]
 fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<()> {
-    let weed = cache().context("no home directory")?.join("s3/bin/weed");
-    if !weed.exists() {
-        tests::skip::because("SeaweedFS is not installed");
+    let Some(weed) = SeaweedFs::program()? else {
         return Ok(());
-    }
+    };
     let (storage, port) = (tempfile::tempdir()?, free_port()?);
     let s3 = format!(
         "--etcd-s3 --etcd-s3-endpoint=127.0.0.1:{port} --etcd-s3-endpoint-ca={} --etcd-s3-bucket=backups --etcd-s3-folder=a/b \
@@ -118,7 +76,7 @@ fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<
         )
     })?;
 
-    let seaweed = seaweed(&weed, storage.path(), port)?;
+    let seaweed = SeaweedFs::start(&weed, storage.path(), port)?;
     let names = || -> Result<Vec<String>> {
         let listed = command("snapshot list", &s3, &data)?.ok()?;
         let rows = listed.lines().filter(|row| row.contains("s3://"));
@@ -151,7 +109,7 @@ fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<
     )?;
     let restore = format!("cluster restore latest --token {}", token.trim());
     command(&restore, &s3, &data)?.ok()?;
-    stop(seaweed)?;
+    drop(seaweed);
     cluster.spawn()?;
     cluster.wait_ready()?;
     contains(
