@@ -10,6 +10,8 @@ use tests::{Process, cache, eventually, run};
 
 /// The port on which SeaweedFS serves S3 without TLS.
 pub const HTTP_PORT: u16 = 8333;
+/// The filer's URL of the bucket. Creating a bucket that exists is an error, and a client's first upload also creates it.
+const BUCKET_URL: &str = "http://127.0.0.1:8888/buckets/backups/";
 /// How long one start of SeaweedFS may take. A start usually takes three seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often SeaweedFS is started before the test fails. In rare starts its filer comes up and its S3 gateway does not.
@@ -65,17 +67,17 @@ impl SeaweedFs {
         Process::start(&mut command, &data.join("log")).map(Self)
     }
 
-    /// Waits for the S3 gateway, which starts last, and then creates the bucket through the filer. Fails at once if SeaweedFS exits.
+    /// Creates the bucket through the filer, and waits for the S3 gateway, which starts later. Fails at once if SeaweedFS exits.
     fn wait_ready(&mut self, https_port: u16) -> Result<()> {
         let exit = eventually("SeaweedFS serves S3", START_TIMEOUT, || {
             if let Some(status) = self.0.ended()? {
                 return Ok(Some(status));
             }
+            curl(BUCKET_URL).or_else(|_| curl(&format!("--request POST {BUCKET_URL}")))?;
             curl(&format!("http://127.0.0.1:{HTTP_PORT}/healthz"))?;
             curl(&format!(
                 "--insecure https://127.0.0.1:{https_port}/healthz"
             ))?;
-            curl("--request POST http://127.0.0.1:8888/buckets/backups/")?;
             Ok(None)
         })?;
         exit.map_or(Ok(()), |status| bail!("SeaweedFS ended with {status}"))
@@ -91,6 +93,6 @@ impl Drop for SeaweedFs {
 }
 
 fn curl(arguments: &str) -> Result<String> {
-    let arguments = format!("--noproxy * --fail --max-time 10 {arguments}");
+    let arguments = format!("--noproxy * --silent --show-error --fail --max-time 10 {arguments}");
     run(Command::new("curl").args(arguments.split(' ')), "")?.ok()
 }
